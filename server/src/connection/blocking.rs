@@ -22,8 +22,9 @@ use carousel_shard::command::{Caller, OwnedCommand, Scope};
 use carousel_shard::feed::BECAME_STANDBY;
 use carousel_shard::receipts::Stamp;
 use futures::FutureExt as _;
-use futures::future::{OptionFuture, select};
+use futures::future::{OptionFuture, maybe_done, select};
 
+use super::dismissal::end_of_wait;
 use super::input::Input;
 use super::outbox::Outbox;
 use super::request::{Flow, later};
@@ -402,6 +403,7 @@ impl Connection {
         handle.metrics.blocked_clients.add(1);
         client.set_blocked(Some(claim.clone()));
         client.set_waiting(Some(Box::new(move || for_unblock.take())));
+        let mut dismissal = pin!(maybe_done(end_of_wait(command.spec)));
         let ended = poll_fn(|context| {
             client.wake_when_unblocked(context.waker());
             Poll::Ready(match (event.as_mut().poll(context), client.unblocked()) {
@@ -412,6 +414,9 @@ impl Connection {
                 }
                 _ if input.poll_gone(context, handle.input_bytes_max()).is_ready() && claim.take() => {
                     self.check_input(input.early_bytes());
+                    Err(Failure::Stopped)
+                }
+                _ if client.is_dismissed() && dismissal.as_mut().poll(context).is_ready() && claim.take() => {
                     Err(Failure::Stopped)
                 }
                 _ if std::mem::replace(&mut checked, users.version()) != checked

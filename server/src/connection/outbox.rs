@@ -314,8 +314,8 @@ impl Outbox {
         let queue = &mut *self.queue.borrow_mut();
         let (mut bytes, is_push) =
             queue.pieces.pop_front().map_or((Vec::new(), true), |piece| (piece, false));
-        // A flood of messages must not keep an `UNSUBSCRIBE` waiting.
-        let gives_way = has_just_written && self.is_awaited.get();
+        // A flood of messages must not keep an `UNSUBSCRIBE` waiting, nor a stop.
+        let gives_way = has_just_written && self.is_awaited.get() || self.client.is_dismissed();
         if is_push && self.client.has_pushes() && queue.batches.is_empty() && !queue.is_broken && !gives_way {
             self.client.take_pushes(self.activity.get(), &mut bytes);
         }

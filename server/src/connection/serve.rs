@@ -24,6 +24,7 @@ use carousel_wal::transactions::TransactionId;
 
 use super::batch::Batch;
 use super::bounds::grow;
+use super::dismissal::{self, unless_dismissed};
 use super::flush::FlushMemory;
 use super::input::Input;
 use super::meter::Meter;
@@ -53,7 +54,7 @@ pub(super) enum Pause {
     Close,
 }
 
-/// Serves a client until it disconnects, is killed, violates the protocol or moves to another thread.
+/// Serves a client until it disconnects, is killed or dismissed, violates the protocol or moves to another thread.
 ///
 /// # Errors
 /// The event loop cannot take its socket.
@@ -91,7 +92,9 @@ pub fn serve(
             return handle.pass_on(thread, Arrival { stream, session, place, input, written, placement });
         }
         connection.multi.unwatch(&connection.handle);
-        if connection.session.closing && !connection.session.client.is_killed() {
+        if connection.session.client.is_dismissed() {
+            Box::pin(dismissal::close(&connection.session.client, &mut writer)).await;
+        } else if connection.session.closing && !connection.session.client.is_killed() {
             // The client may not have read its error yet; a close with unread input would reset it away.
             let _ = Box::pin(writer.shutdown()).await;
         }
@@ -111,14 +114,15 @@ async fn serve_requests(connection: &mut Connection, input: &mut Input) {
         if connection.is_publisher && connection.must_wait_for_peers() {
             Box::pin(connection.wait_for_peers()).await;
         }
-        if connection.session.client.is_killed() {
+        if connection.session.client.is_killed() || connection.session.client.is_dismissed() {
             break;
         }
         match connection.run_batch() {
             Pause::NeedInput(more) => {
                 let buffer = connection.input_with_space(more);
                 connection.session.client.set_input(buffer.len());
-                let (Ok(bytes @ 1..), buffer) = input.read(buffer).await else { break };
+                let read = unless_dismissed(&connection.session.client, pin!(input.read(buffer))).await;
+                let Some((Ok(bytes @ 1..), buffer)) = read else { break };
                 connection.take_input(buffer, bytes);
                 connection.handle.stay_awake();
                 if let Some(thread) = connection.better_thread()
@@ -140,6 +144,9 @@ async fn serve_requests(connection: &mut Connection, input: &mut Input) {
             Pause::Work(work) => Box::pin(connection.do_work(*work, input)).await,
             Pause::Close => connection.session.closing = true,
         }
+    }
+    if connection.session.client.is_dismissed() {
+        return Box::pin(dismissal::deliver(&connection.session.client, &connection.outbox)).await;
     }
     // The client may have closed only its sending side. Its relayed requests run to their end in any case.
     Box::pin(connection.until(input, Outbox::is_sent)).await;

@@ -14,6 +14,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::future::{Future, poll_fn};
 use std::rc::Rc;
+use std::sync::atomic::Ordering;
 use std::task::Poll;
 use std::time::Duration;
 
@@ -239,7 +240,10 @@ pub(super) async fn accept(proxy: Rc<Proxy>, hello: ShardLinkHello, socket: Sock
     // It is polled after each read, and before the write.
     let respond = poll_fn(|context| {
         batches.borrow_mut().retain_mut(|(number, batch)| {
-            batch.poll(handle, context).map(|response| out.send(*number, &response)).is_pending()
+            let Poll::Ready(response) = batch.poll(handle, context) else { return true };
+            out.send(*number, &response);
+            handle.metrics.open_batches.sub(1);
+            false
         });
         Poll::Pending
     });
@@ -249,7 +253,11 @@ pub(super) async fn accept(proxy: Rc<Proxy>, hello: ShardLinkHello, socket: Sock
         match postcard::from_bytes(body).ok()? {
             _ if is_fenced.is_set() => {}
             Call::Cancel => drop(awaits.borrow_mut().remove(&number)),
-            Call::Batch(relayed) => batches.borrow_mut().push((number, inbound.serve(handle, relayed))),
+            Call::Batch(_) if handle.node.ignores_relayed.load(Ordering::Relaxed) => {}
+            Call::Batch(relayed) => {
+                handle.metrics.open_batches.add(1);
+                batches.borrow_mut().push((number, inbound.serve(handle, relayed)));
+            }
             call => {
                 let ((is_wanted, cancelled), awaits) = (oneshot::channel(), awaits.clone());
                 awaits.borrow_mut().extend(call.awaits().then_some((number, is_wanted)));
@@ -270,4 +278,5 @@ pub(super) async fn accept(proxy: Rc<Proxy>, hello: ShardLinkHello, socket: Sock
     .await;
     is_fenced.set();
     awaits.take();
+    handle.metrics.open_batches.sub(batches.take().len() as u64);
 }

@@ -20,6 +20,8 @@ pub(super) const REVIEW_PAUSE: Duration = Duration::from_secs(1);
 const SILENCE_MAX: Duration = Duration::from_secs(5);
 /// Idle time before the first TCP keepalive probe. Further probes follow every second.
 pub(super) const SILENCE_ASKED: Duration = Duration::from_secs(2);
+/// The proxy links of a removed node stay open for this long, so that it can answer the requests that it has relayed.
+const REMOVAL_GRACE: Duration = Duration::from_secs(2);
 
 /// Makes the kernel detect a dead peer within [`SILENCE_MAX`], even on an idle link.
 pub(crate) fn notice_silence(socket: &impl AsFd) -> io::Result<()> {
@@ -75,6 +77,9 @@ async fn until_forbidden(
     while !is_forbidden(handle, node, protection) {
         current::sleep(REVIEW_PAUSE).await;
         patience.review(handle, node, socket);
+    }
+    if is_gone(handle, node) {
+        current::sleep(REMOVAL_GRACE).await;
     }
 }
 

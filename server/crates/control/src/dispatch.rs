@@ -10,8 +10,8 @@ use serde::Serialize;
 
 use crate::error::{RequestError, Result};
 use crate::membership::create::Mode;
-use crate::report::service_manager::{hold_up_the_stop, tell_status};
 use crate::run::Control;
+use crate::stop::StopOptions;
 
 pub(super) const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -73,44 +73,11 @@ impl Control {
             ControlRequest::Acl(request) => Ok(self.users.answer(request).await?),
             ControlRequest::Function(request) => self.functions.answer(request).await,
             ControlRequest::Shutdown { save, force, now } => {
-                if !now {
-                    self.hand_over_for_stop().await;
-                }
-                self.save_and_stop(save, force).await?;
+                self.stop_node(StopOptions { save, force, now }).await?;
                 // The connection ends with the process, as with Redis.
                 std::future::pending().await
             }
         }
-    }
-
-    /// Stops the node, after a checkpoint where one is asked for or, without a log, the setting `save` names any.
-    async fn save_and_stop(&self, save: Option<bool>, force: bool) -> Result<()> {
-        if save.unwrap_or(!self.checkpoints.is_logged() && !self.view.settings().save.is_empty()) {
-            // What was acknowledged after the checkpoint came to its slot would be in no other place.
-            let held = self.view.pause.hold_writes();
-            let saving = self.checkpoints.take_for_stop();
-            let saved = hold_up_the_stop("taking a checkpoint before the stop", saving).await;
-            if saved.is_err() && !force {
-                tell_status("asked to stop, but no checkpoint could be taken: see the log");
-                return Err(RequestError::Shutdown);
-            }
-            // Until the process ends.
-            std::mem::forget(held);
-        }
-        self.resign_for_stop().await;
-        self.stop.notify_one();
-        Ok(())
-    }
-
-    /// As SHUTDOWN does, in the background: for signals.
-    pub(super) fn shut_down(self: &Arc<Self>) {
-        let this = self.clone();
-        tokio::spawn(async move {
-            this.hand_over_for_stop().await;
-            if let Err(error) = this.save_and_stop(None, false).await {
-                tracing::error!("{error} The node keeps running. Use SHUTDOWN NOSAVE to stop it anyway");
-            }
-        });
     }
 
     pub(super) fn cluster(&self) -> Result<Arc<ClusterState>> {

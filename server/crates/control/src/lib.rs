@@ -23,6 +23,7 @@ mod relocation;
 mod report;
 mod run;
 mod startup;
+mod stop;
 mod stop_signals;
 
 pub use catalog::users;

@@ -135,6 +135,8 @@ pub struct NodeView {
     pub catches_up: AtomicBool,
     /// Its cluster was standalone when the previous process stopped.
     pub was_standalone: AtomicBool,
+    /// The process is about to end, and executes no further batch that another node relays.
+    pub ignores_relayed: AtomicBool,
     /// Its data directory is a member's. This is known before the data is loaded.
     pub has_members_directory: AtomicBool,
     /// Its disk, its links and its repairs.
@@ -226,6 +228,7 @@ impl NodeView {
             hash_seed: AtomicU64::new(0),
             catches_up: AtomicBool::new(false),
             was_standalone: AtomicBool::new(false),
+            ignores_relayed: AtomicBool::new(false),
             has_members_directory: AtomicBool::new(false),
             health: Health::default(),
             slot_meter: OnceLock::new(),

@@ -3,7 +3,7 @@
 use std::os::fd::{BorrowedFd, RawFd};
 use std::sync::{Mutex, PoisonError};
 
-use rustix::net::Shutdown;
+use rustix::net::{RecvFlags, Shutdown, recv};
 
 use crate::platform;
 
@@ -44,6 +44,17 @@ impl HangUp {
     /// Bytes that were written to it and that the kernel still keeps for the other side; 0 where it is not open.
     pub fn unsent_bytes(&self) -> usize {
         self.with_socket(platform::unsent_bytes).unwrap_or(0)
+    }
+
+    /// Reads and drops some of what has arrived, without waiting. Returns whether there was anything.
+    pub fn discard_input(&self) -> bool {
+        const READS_MAX: usize = 64;
+        let mut buffer = [0; 16 << 10];
+        let discard = |socket: BorrowedFd<'_>| {
+            let has_read = |_: &usize| matches!(recv(socket, &mut buffer, RecvFlags::DONTWAIT), Ok((1.., _)));
+            (0..READS_MAX).take_while(has_read).count() > 0
+        };
+        self.with_socket(discard).unwrap_or(false)
     }
 
     /// Whether it has ended, by the other side too, of which nobody may have heard yet. False before it is open.

@@ -167,10 +167,12 @@ impl Entrances {
 
     /// Keeps other nodes out: their connections for calls end.
     pub(crate) async fn close_to_peers(&mut self) {
-        let open = std::mem::take(&mut self.open).into_iter();
-        let (peers, clients) = open.partition(|entrance| entrance.guests == Guests::Peers);
-        self.open = clients;
-        close_all(peers).await;
+        close_all(self.open.extract_if(.., |entrance| entrance.guests == Guests::Peers).collect()).await;
+    }
+
+    /// Closes the TCP ports for clients. Who is connected stays.
+    pub(crate) async fn close_to_clients(&mut self) {
+        close_all(self.open.extract_if(.., |entrance| entrance.guests != Guests::Peers).collect()).await;
     }
 }
 

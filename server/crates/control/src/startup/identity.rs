@@ -16,6 +16,7 @@ use carousel_wal::set_aside;
 use futures::future::join_all;
 
 use crate::error::{RequestError, Result};
+use crate::listen::dismiss::{PATIENCE, dismiss};
 use crate::membership::error::JoinError;
 use crate::node_rpc::stats_here;
 use crate::run::Control;
@@ -218,7 +219,11 @@ impl Control {
             }
             Exclusion::Removed => {
                 Note::Removed.write(dir, &self.me.to_string());
-                self.view.clients.close_proxy_connections();
+                // The clients of the proxy and replica ports get no redirection, and should look for another node.
+                let view = self.view.clone();
+                let mut clients = view.clients().all();
+                clients.retain(|client| client.is_on_proxy_port());
+                tokio::spawn(async move { dismiss(&view, clients, PATIENCE).await });
                 tracing::warn!("{line}");
             }
         }

@@ -132,6 +132,7 @@ pub struct Client {
     /// Its user; `None` stands for `default`.
     account: Mutex<Option<Arc<Account>>>,
     killed: AtomicBool,
+    dismissed: AtomicBool,
     line: OnceLock<Arc<HangUp>>,
     pub(super) pushes: PushQueue,
 }
@@ -257,6 +258,22 @@ impl Client {
         if let Some(line) = self.line.get() {
             line.hang_up();
         }
+    }
+
+    /// Asks its connection to begin no further request, to answer those that it has begun, and then to close.
+    pub fn dismiss(&self) {
+        self.dismissed.store(true, Ordering::Release);
+        self.wake_task();
+    }
+
+    #[inline]
+    pub fn is_dismissed(&self) -> bool {
+        self.dismissed.load(Ordering::Acquire)
+    }
+
+    /// Whether it waits for `SHUTDOWN`, which has no reply.
+    pub fn awaits_shutdown(&self) -> bool {
+        self.busy.load(Ordering::Relaxed) && self.last_command_name() == "shutdown"
     }
 
     /// What the client is connected by; given once. A kill hangs up, also one that came before, and so wakes the connection.
@@ -540,6 +557,8 @@ pub struct ClientRegistry {
     /// Clients that were disconnected for `maxmemory-clients`.
     pub evicted: AtomicU64,
     last_id: AtomicU64,
+    /// New clients are dismissed at once.
+    is_closed: AtomicBool,
     count: AtomicUsize,
     clients: Mutex<BTreeMap<u64, Arc<Client>>>,
 }
@@ -591,11 +610,15 @@ impl ClientRegistry {
             names: Mutex::default(),
             account: Mutex::default(),
             killed: AtomicBool::new(false),
+            dismissed: AtomicBool::new(false),
             line: OnceLock::new(),
             pushes: PushQueue::default(),
         });
         self.count.fetch_add(1, Ordering::Relaxed);
         self.lock().insert(client.id, client.clone());
+        if self.is_closed.load(Ordering::SeqCst) {
+            client.dismiss();
+        }
         ClientHandle { registry: self.clone(), client }
     }
 
@@ -630,6 +653,12 @@ impl ClientRegistry {
     /// Disconnects the clients of the proxy and replica ports, so that they look for another node.
     pub fn close_proxy_connections(&self) {
         self.all().iter().filter(|client| client.is_on_proxy_port()).for_each(|client| client.kill());
+    }
+
+    /// Lets no later client run a request. Returns the present ones.
+    pub fn close(&self) -> Vec<Arc<Client>> {
+        self.is_closed.store(true, Ordering::SeqCst);
+        self.all()
     }
 
     /// Those whose connections a shard serves.

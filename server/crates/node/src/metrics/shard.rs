@@ -208,6 +208,8 @@ metrics! {
         client_threads,
         /// Clients whose request waits for something.
         blocked_clients,
+        /// Batches that other nodes have relayed, and that have no response yet.
+        open_batches,
         /// Keys that clients wait for.
         blocking_keys,
         /// Coordination sessions that are timed here.

@@ -177,6 +177,13 @@ impl Client {
         self.pushes.change(|state| state.task = Some(Task::on_this_thread(waker)));
     }
 
+    /// Wakes that task, although nothing is queued.
+    pub(super) fn wake_task(&self) {
+        if let Some(task) = &self.pushes.state.lock().task {
+            task.wake();
+        }
+    }
+
     /// Whether the connection should call [`Self::take_pushes`].
     #[inline]
     pub fn has_pushes(&self) -> bool {

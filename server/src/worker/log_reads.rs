@@ -17,12 +17,12 @@ use super::scheduler::{Demand, Job};
 const ATTEMPTS: usize = 100;
 
 pub(super) async fn read(handle: Rc<ShardHandle>, asked: LogRead) {
-    // A copy that is being loaded cannot take over its slot, and holds up checkpoints.
+    // A copy that is being loaded cannot take over its slot, and holds up checkpoints. A surplus is short.
     let (job, demand) = match asked.purpose {
-        ReadPurpose::Load(_) => (Job::Receiving, Demand::URGENT),
+        ReadPurpose::Load(_) | ReadPurpose::Surplus(_) => (Job::Receiving, Demand::URGENT),
         ReadPurpose::CatchUp(_) => (Job::Sending, handle.sending_demand()),
     };
-    if job == Job::Receiving {
+    if matches!(asked.purpose, ReadPurpose::Load(_)) {
         // A copy is loaded into the memory of the one that it replaces.
         let mut steps = 0..carousel_store::waiting() / limits::FREED_PIECES_PER_STEP;
         let mut step = || steps.next().is_some() && carousel_store::sweep(limits::FREED_PIECES_PER_STEP);

@@ -164,6 +164,7 @@ impl ShardHandle {
         self.metrics.expired_keys.set(counted.expired);
         self.metrics.evicted_keys.set(counted.evicted);
         self.metrics.log_catch_ups.set(core.stats().counters().log_catch_ups);
+        self.metrics.rewinds.set(core.stats().counters().rewinds);
         self.metrics.transfer_keys.set(core.stats().counters().keys_sent);
         self.metrics.transfer_bytes.set(core.stats().counters().bytes_sent);
         self.metrics.freeing.set(store::waiting() as u64);

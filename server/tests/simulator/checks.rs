@@ -74,6 +74,8 @@ pub struct Counts {
     pub repairs: u64,
     /// Copies that caught up from their primary's log.
     pub log_catch_ups: u64,
+    /// Diverged copies that have got only what differs.
+    pub rewinds: u64,
     /// Transferred copies that were read from their own log.
     pub loads: u64,
 }

@@ -9,6 +9,7 @@ use carousel_server::persist::record::{LogPosition, RecordHeader, RecordKind, ap
 use carousel_server::shard::checkpoint::{CheckpointExtent, SlotStart};
 use carousel_server::shard::{Shard, ShardOptions};
 use carousel_shard::transfer::{LogRead, ReadPurpose};
+use carousel_wal::recover::Transfers;
 use carousel_wal::slot_read::{SlotRecords, Start};
 
 use crate::events::At;
@@ -55,7 +56,14 @@ impl LogFile {
                     .for_each(|shard| shard.log().replay(header, payload).expect("records make sense"));
             });
         }
+        let mut transfers = Transfers::default();
         each_record(&self.bytes, begin, |at, header, payload| {
+            transfers.note(LogPosition(at as u64), header, payload)
+        });
+        each_record(&self.bytes, begin, |at, header, payload| {
+            if header.kind == RecordKind::RewindBegin && !transfers.is_finished(LogPosition(at as u64)) {
+                return;
+            }
             let start = starts.get(&header.slot).copied().unwrap_or_default();
             if start.admits(header.kind, LogPosition(at as u64)) {
                 shards
@@ -180,10 +188,12 @@ impl World {
             found
         });
         let core = &mut self.live_seat(at.node, at.seat).core;
-        let before = core.stats().counters().log_catch_ups;
+        let before = core.stats().counters();
         assert!(core.log().log_was_read(asked, found) || !has_log);
-        let (caught_up, is_loading) = (core.stats().counters().log_catch_ups - before, is_loading(core));
-        self.checks.counts.log_catch_ups += caught_up;
+        let after = core.stats().counters();
+        let is_loading = is_loading(core);
+        self.checks.counts.log_catch_ups += after.log_catch_ups - before.log_catch_ups;
+        self.checks.counts.rewinds += after.rewinds - before.rewinds;
         self.checks.counts.loads += u64::from(was_loading && !is_loading);
         self.touch_if_needed(at);
     }

@@ -109,6 +109,8 @@ impl Plant {
                 | Bug::OvertakenRefusal
                 | Bug::CutPastHeldKeys
                 | Bug::CutWithoutPause
+                | Bug::RewindMissesNewName
+                | Bug::RewindPastFlush
                 | Bug::UnfitPrimaryStays
                 | Bug::LateMapIsBelieved,
             ) => unreachable!("its workload has its own scenarios"),

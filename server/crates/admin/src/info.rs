@@ -430,6 +430,7 @@ fn stats(text: &mut Text, facts: &Facts<'_>) {
     text.line("current_active_defrag_time", current_ms);
     text.line("evicted_clients", facts.node.clients.evicted.load(Ordering::Relaxed));
     text.line("log_catch_ups", totals.log_catch_ups);
+    text.line("rewinds", totals.rewinds);
     text.line("slow_replica_disconnections", totals.replicas_dropped);
     text.constants(&[
         ("expired_stale_perc", "0.00"),

@@ -78,6 +78,10 @@ pub enum Bug {
     CutPastHeldKeys,
     /// Writes go on during a cut, and it counts all the same.
     CutWithoutPause,
+    /// A rewind does not undo what a surplus record has done to the new name of a key.
+    RewindMissesNewName,
+    /// A copy is rewound although a surplus record has flushed a database.
+    RewindPastFlush,
 }
 
 #[cfg(feature = "planted")]

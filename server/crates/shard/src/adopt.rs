@@ -184,7 +184,7 @@ impl Shard {
                 // its primary may have proposed the move already, counting on it.
                 if self.slots[index].replication_mut().followed < run.epoch {
                     self.replica.detach(&mut self.slots, index);
-                    self.set_aside(slot, self.config.loss_epoch(slot));
+                    self.set_aside(slot, self.config.loss_epoch(slot), None);
                     self.drop_copy(slot);
                 }
             }

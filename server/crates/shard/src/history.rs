@@ -5,6 +5,8 @@
 //! history if its epoch began at or before it and the next epoch began after it. (The same idea as Kafka's
 //! leader-epoch cache, KIP-101.)
 
+use std::ops::RangeInclusive;
+
 use carousel_protocol::{Epoch, Position, Seq};
 use serde::{Deserialize, Serialize};
 
@@ -86,9 +88,22 @@ impl EpochHistory {
             // Nothing at all is a prefix of everything.
             return true;
         }
-        let Some(i) = self.starts.iter().position(|start| start.0 == position.epoch) else { return false };
-        let end = self.starts.get(i + 1).map_or(last_seq, |next| Seq(next.1.0 - 1));
-        self.starts[i].1 <= position.seq && position.seq <= end
+        self.seqs_of(position.epoch, last_seq).is_some_and(|seqs| seqs.contains(&position.seq))
+    }
+
+    /// The last record that this copy and another one both have, if their histories reach back to it.
+    pub(crate) fn fork(&self, last_seq: Seq, other: &Self, other_last_seq: Seq) -> Option<Position> {
+        self.starts.iter().rev().find_map(|&(epoch, _)| {
+            let own = self.seqs_of(epoch, last_seq)?;
+            let others = other.seqs_of(epoch, other_last_seq)?;
+            let seq = *own.end().min(others.end());
+            (own.contains(&seq) && others.contains(&seq)).then_some(Position { epoch, seq })
+        })
+    }
+
+    fn seqs_of(&self, epoch: Epoch, last_seq: Seq) -> Option<RangeInclusive<Seq>> {
+        let i = self.starts.iter().position(|start| start.0 == epoch)?;
+        Some(self.starts[i].1..=self.starts.get(i + 1).map_or(last_seq, |next| Seq(next.1.0 - 1)))
     }
 }
 
@@ -111,6 +126,22 @@ mod tests {
         assert!(!history.contains(at(7, 21), Seq(20)), "beyond the end");
         assert!(!history.contains(at(5, 10), Seq(20)), "an epoch that never was");
         assert!(history.contains(at(0, 0), Seq(20)));
+    }
+
+    #[test]
+    fn two_copies_fork_after_the_last_record_of_their_last_common_epoch() {
+        let history = |starts: &[(u64, u64)]| EpochHistory {
+            starts: starts.iter().map(|&(epoch, seq)| (Epoch(epoch), Seq(seq))).collect(),
+        };
+        let primary = history(&[(3, 5), (7, 11)]);
+        for (starts, last_seq, fork) in [
+            (&[(1, 1), (3, 5)][..], 14, Some(at(3, 10))),
+            (&[(3, 5), (4, 9), (6, 30)], 31, Some(at(3, 8))),
+            (&[(3, 5), (4, 13)], 13, Some(at(3, 10))),
+            (&[(1, 1), (2, 4)], 9, None),
+        ] {
+            assert_eq!(history(starts).fork(Seq(last_seq), &primary, Seq(20)), fork);
+        }
     }
 
     #[test]

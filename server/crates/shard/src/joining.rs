@@ -68,7 +68,7 @@ impl Shard {
     pub fn save_lone_keys<E>(&self, mut write: impl FnMut(&[u8]) -> Result<(), E>) -> Result<(), E> {
         let mut commands = Vec::new();
         for slot in self.tables.slots() {
-            keys_as_commands(&self.tables, slot, &mut commands);
+            keys_as_commands(&self.tables, slot, None, &mut commands);
             if commands.len() >= SAVED_BYTES_PER_WRITE {
                 write(&std::mem::take(&mut commands))?;
             }

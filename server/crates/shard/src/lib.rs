@@ -76,6 +76,7 @@ mod fixture;
 pub mod history;
 mod index_lag;
 mod joining;
+mod key_set;
 mod lease;
 pub mod limits;
 mod links;
@@ -171,6 +172,7 @@ pub struct Shard {
     replica: replication::Replica,
     flushes: replication::flush::FlushHolds,
     transfers: transfer::Transfers,
+    surplus_searches: transfer::rewind::SurplusSearches,
     changes: transfer::change::SetChanges,
     other_logs: transaction::OtherLogs,
     participation: distributed::Participation,
@@ -216,6 +218,7 @@ impl Shard {
             primary: Default::default(),
             replica: Default::default(),
             transfers: Default::default(),
+            surplus_searches: Default::default(),
             changes: Default::default(),
             flushes: Default::default(),
             locks: Default::default(),

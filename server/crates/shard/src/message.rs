@@ -11,6 +11,7 @@ pub use crate::budget::account::{Budget, Pressure, Usage};
 pub use crate::budget::coldness::Coldness;
 use crate::budget::coldness::SAMPLE_KEYS;
 use crate::history::EpochHistory;
+pub use crate::key_set::KeySet;
 use crate::limits::PEER_FRAME_BYTES_MAX;
 
 /// What a flush removes.
@@ -33,6 +34,15 @@ pub struct Probe {
     pub stamp_ns: u64,
     /// R: copies that must confirm, the primary and that replica included.
     pub copies: u8,
+}
+
+/// What a diverged copy has that its primary lacks.
+#[derive(Clone, PartialEq, Debug)]
+pub struct Surplus {
+    /// The last record that both have.
+    pub fork: Position,
+    /// The keys that the copy's later records have changed.
+    pub keys: KeySet,
 }
 
 /// From a primary to a shard that holds, or will hold, a copy.
@@ -64,6 +74,17 @@ pub enum ToReplica {
         /// The slot.
         slot: SlotId,
         /// Where the copy now stands.
+        position: Position,
+        /// The sender's history up to there.
+        history: EpochHistory,
+    },
+    /// Your copy has records that I lack: say what they have changed. Answered by [`ToPrimary::Surplus`].
+    Diverged {
+        /// The slot.
+        slot: SlotId,
+        /// The attachment of the offer.
+        attach: u64,
+        /// Where the sender's copy stands.
         position: Position,
         /// The sender's history up to there.
         history: EpochHistory,
@@ -179,6 +200,16 @@ pub enum ToPrimary {
         /// Position of the last logged record.
         copy: Option<Position>,
     },
+    /// Answers [`ToReplica::Diverged`]. With a surplus, the sender takes a transfer's parts as changes to its present copy, until a
+    /// [`ToReplica::TransferBegin`].
+    Surplus {
+        /// The slot.
+        slot: SlotId,
+        /// The attachment of the offer.
+        attach: u64,
+        /// `None` if the copy needs a whole transfer.
+        surplus: Option<Box<Surplus>>,
+    },
     /// The slot is not, or no longer, in step on this link. Ordered before any ack of what was sent for it since.
     Refuse {
         /// The slot.
@@ -261,6 +292,7 @@ impl ToReplica {
             | Self::TransferPart { .. }
             | Self::TransferDone { .. } => true,
             Self::Offer { .. }
+            | Self::Diverged { .. }
             | Self::Commit { .. }
             | Self::Freeze { .. }
             | Self::Unfreeze { .. }
@@ -282,6 +314,10 @@ impl ToReplica {
             Self::Commit { slot, epoch, seq } => frame(out, 3, |out| put_head(out, *slot, &[epoch.0, seq.0])),
             Self::SetPosition { slot, position, history } => frame(out, 4, |out| {
                 put_head(out, *slot, &[position.epoch.0, position.seq.0]);
+                out.extend_from_slice(&history.encode());
+            }),
+            Self::Diverged { slot, attach, position, history } => frame(out, 17, |out| {
+                put_head(out, *slot, &[*attach, position.epoch.0, position.seq.0]);
                 out.extend_from_slice(&history.encode());
             }),
             Self::TransferBegin { slot, attach } => frame(out, 5, |out| put_head(out, *slot, &[*attach])),
@@ -372,6 +408,11 @@ impl ToReplica {
             10 => Self::Confirm { slot, round: take_u64(&mut body)?, sync: body.try_get_u8().ok()? != 0 },
             11 => Self::ProbeReply { slot, probe: take_probe(&mut body)?, unix_ms: take_u64(&mut body)? },
             15 => Self::Apply { slot },
+            17 => {
+                let attach = take_u64(&mut body)?;
+                let (position, history) = take_standing(&mut body)?;
+                Self::Diverged { slot, attach, position, history }
+            }
             _ => return None,
         };
         body.is_empty().then_some(message)
@@ -391,6 +432,13 @@ impl ToPrimary {
                 put_head(out, *slot, &[*attach, incarnation.0]);
                 if let Some(position) = copy {
                     put_u64s(out, &[position.epoch.0, position.seq.0]);
+                }
+            }),
+            Self::Surplus { slot, attach, surplus } => frame(out, 74, |out| {
+                put_head(out, *slot, &[*attach]);
+                if let Some(Surplus { fork, keys }) = surplus.as_deref() {
+                    put_u64s(out, &[fork.epoch.0, fork.seq.0]);
+                    out.extend_from_slice(&keys.encode());
                 }
             }),
             Self::Refuse { slot, attach, promised } => {
@@ -445,6 +493,17 @@ impl ToPrimary {
                 let copy = if body.is_empty() { None } else { Some(take_position(&mut body)?) };
                 Self::Standing { slot, attach, incarnation, copy }
             }
+            74 => Self::Surplus {
+                slot: take_slot(&mut body)?,
+                attach: take_u64(&mut body)?,
+                surplus: match body.is_empty() {
+                    true => None,
+                    false => Some(Box::new(Surplus {
+                        fork: take_position(&mut body)?,
+                        keys: KeySet::decode(&std::mem::take(&mut body))?,
+                    })),
+                },
+            },
             65 => Self::Refuse {
                 slot: take_slot(&mut body)?,
                 attach: take_u64(&mut body)?,
@@ -626,6 +685,7 @@ mod tests {
             ToReplica::Record(Bytes::from_static(b"any record")),
             ToReplica::Commit { slot, epoch: Epoch(4), seq: Seq(5) },
             ToReplica::SetPosition { slot, position, history: history.clone() },
+            ToReplica::Diverged { slot, attach: 9, position, history: history.clone() },
             ToReplica::TransferBegin { slot, attach: 9 },
             ToReplica::TransferPart { slot, attach: 9, effects: Bytes::from_static(b"effects") },
             ToReplica::TransferDone { slot, attach: 9, position, history, loss_epoch: Epoch(2) },

@@ -4,6 +4,7 @@ use carousel_commands::{EffectError, EffectIter, SlotKeys, Tables};
 use carousel_protocol::{Epoch, Seq, SlotId};
 use carousel_wal::record::{LogPosition, RecordHeader, RecordKind};
 
+use crate::key_set::KeySet;
 use crate::slot::{Incoming, LinkId, Serve};
 use crate::transfer::Walk;
 use crate::view::Log;
@@ -46,7 +47,8 @@ pub(crate) fn dump_keys(config: &ShardConfig, tables: &Tables, slot: SlotId, wri
 }
 
 impl Log<'_> {
-    /// Applies a record of the log.
+    /// Applies a record of the log. The parts of a rewind take effect at once, so the caller must leave out the `RewindBegin` of one
+    /// that the log does not [have to its end](carousel_wal::recover::Transfers).
     ///
     /// # Errors
     /// The record makes no sense; the start must stop.
@@ -69,7 +71,7 @@ impl Log<'_> {
                 shard.drop_copy(slot);
                 shard.turn.log.clear(); // it is in the log already
             }
-            RecordKind::InstallBegin => {
+            RecordKind::InstallBegin | RecordKind::RewindBegin => {
                 let attach = payload.try_into().map(u64::from_le_bytes).map_err(|_| malformed())?;
                 let logged_from = LogPosition(0);
                 shard.slots[index].replication_mut().incoming = Some(Box::new(Incoming {
@@ -78,6 +80,7 @@ impl Log<'_> {
                     keys: SlotKeys::new(),
                     logged_from,
                     is_on_disk: false,
+                    surplus: (kind == RecordKind::RewindBegin).then(KeySet::default),
                 }));
             }
             RecordKind::InstallPart => {
@@ -95,7 +98,9 @@ impl Log<'_> {
                 let replication = shard.slots[index].replication_mut();
                 if let Some(incoming) = replication.incoming.take_if(|incoming| incoming.attach == attach) {
                     replication.history = history;
-                    drop(shard.tables.replace(slot, incoming.keys));
+                    if incoming.surplus.is_none() {
+                        drop(shard.tables.replace(slot, incoming.keys));
+                    }
                     shard.replay_copy(index, seq);
                 }
             }
@@ -142,7 +147,11 @@ impl Log<'_> {
         let shard = &mut *self.0;
         for index in 0..shard.slots.len() {
             let Some(replication) = shard.slots[index].replication.as_mut() else { continue };
-            replication.incoming = None;
+            let unfinished = replication.incoming.take();
+            assert!(
+                unfinished.is_none_or(|incoming| incoming.surplus.is_none()),
+                "half a rewind was replayed"
+            );
             // A node that brought keys into a cluster may have sealed the slot before it first served it.
             if !replication.complete && !shard.tables.is_empty(shard.slot_at(index)) {
                 shard.make_copy_of_lone_keys(index);
@@ -203,7 +212,7 @@ impl Shard {
     ) -> Result<(), ReplayError> {
         let index = self.slots.index(slot);
         let incoming = self.slots[index].replication.as_mut().and_then(|r| r.incoming.as_mut());
-        let mut incoming = incoming.filter(|_| staged);
+        let mut incoming = incoming.filter(|incoming| staged && incoming.surplus.is_none());
         for effect in EffectIter::new(effects) {
             let (database, effect) = effect.map_err(|source| ReplayError::Effects { slot, seq, source })?;
             match incoming.as_mut() {

@@ -8,6 +8,7 @@ use carousel_protocol::{Epoch, Incarnation, NodeId, Position, Seq, SlotId};
 use carousel_wal::record::LogPosition;
 
 use crate::history::EpochHistory;
+use crate::key_set::KeySet;
 use crate::message::Probe;
 use crate::walk::Walk;
 
@@ -314,6 +315,8 @@ pub enum FollowerState {
     Detached,
     /// Asked where its copy stands.
     Offered,
+    /// Has records that the primary lacks, and was asked what they have changed.
+    Diverged,
     /// Waits for its turn to be filled.
     WaitsForTransfer,
     /// Being filled; what the walk has gone over has been sent.
@@ -331,6 +334,8 @@ pub struct CatchUp {
     pub(crate) sent: Seq,
     /// After so many more bytes, a transfer is the shorter way.
     pub(crate) bytes_left: usize,
+    /// In a rewind, the walk of the surplus keys. The follower gets what that passes on of the records.
+    pub(crate) rewind: Option<Box<Walk>>,
 }
 
 /// The number of a slot's latest kept record among those of its shard, from 1.
@@ -358,6 +363,8 @@ pub struct Incoming {
     pub logged_from: LogPosition,
     /// Its parts are only logged, because the old copy or the new one is big. `keys` is empty.
     pub(crate) is_on_disk: bool,
+    /// In a rewind, the keys that the old copy's surplus records have changed. The parts then apply to that copy.
+    pub(crate) surplus: Option<KeySet>,
 }
 
 impl Slot {

@@ -35,6 +35,16 @@ pub enum ReadPurpose {
     Load(SlotId),
     /// The copies on this link catch up.
     CatchUp(PeerIndex),
+    /// This shard looks for the surplus of its copy, for the primary of this attachment.
+    Surplus(Asker),
+}
+
+/// The attachment in which a primary has asked for a copy's surplus.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct Asker {
+    pub(crate) slot: SlotId,
+    pub(crate) link: LinkId,
+    pub(crate) attach: u64,
 }
 
 /// Memory that a turn leaves to the next one.

@@ -21,6 +21,8 @@
 //! - When the key is replaced or deleted, that is passed on, and it is no key in the walk's hands any more. An effect
 //!   that fits none of this makes the key begin anew: it is deleted at the other side and will be given again. So does
 //!   the whole walk where two databases are exchanged.
+//!
+//! A walk [of some keys](Walk::of_keys) repairs a copy that has all the others. Only those keys are ahead of it.
 
 use carousel_cluster::planted::{Bug, is_planted};
 use carousel_commands::{
@@ -30,6 +32,7 @@ use carousel_commands::{
 use carousel_protocol::{Database, SlotId};
 use carousel_store::{EntryRef, KeyHasher, ScanPosition, Value};
 
+use crate::key_set::KeySet;
 use crate::limits::ShardLimits;
 
 /// See the module. A walk is of one slot, and must be told of all changes to its keys.
@@ -43,6 +46,8 @@ pub struct Walk {
     has_reached_reserved: bool,
     /// Big collections before `next` that have not been given whole.
     inside: Vec<Inside>,
+    /// In a walk of some keys, those that are still ahead. The other side may have anything under their names.
+    stale: Option<KeySet>,
 }
 
 /// What a step of a walk gives.
@@ -82,12 +87,18 @@ impl Walk {
             reached: Database::MAIN,
             has_reached_reserved: false,
             inside: Vec::new(),
+            stale: None,
         }
+    }
+
+    /// For a copy that differs only in these keys. Before its first step, it may follow old records that the copy lacks.
+    pub(crate) fn of_keys(stale: KeySet) -> Self {
+        Self { next: None, stale: Some(stale), ..Self::new() }
     }
 
     /// Everything has been given.
     pub fn is_done(&self) -> bool {
-        self.next.is_none() && self.inside.is_empty()
+        self.next.is_none() && self.inside.is_empty() && self.stale.as_ref().is_none_or(KeySet::is_empty)
     }
 
     /// Gives the next keys of the slot, or items of a big collection: about `chunk_bytes` of them. Of strings and small
@@ -100,6 +111,12 @@ impl Walk {
                 if inside.step(tables, slot, &mut parts) {
                     self.inside.pop();
                 }
+                continue;
+            }
+            if let Some((database, key)) = self.stale.as_mut().and_then(KeySet::pop) {
+                parts.chunk.keys += 1;
+                parts.put(database, &Effect::Delete { key: &key });
+                self.inside.push(Inside { database, key, given: None });
                 continue;
             }
             let Some(from) = self.next else { break };
@@ -140,9 +157,41 @@ impl Walk {
         let mut passed = EffectsBuf::default();
         for effect in EffectIter::new(effects) {
             let (database, effect) = effect.expect("own effects decode");
-            self.follow_one(database, &effect, hasher, &mut passed);
+            self.follow_stale(database, &effect, hasher, &mut passed);
         }
         passed.take()
+    }
+
+    /// Keeps `stale` up to date, and follows what of an effect does not depend on a stale key.
+    fn follow_stale(
+        &mut self,
+        database: Database,
+        effect: &Effect<'_>,
+        hasher: &KeyHasher,
+        passed: &mut EffectsBuf,
+    ) {
+        let Some(stale) = &mut self.stale else { return self.follow_one(database, effect, hasher, passed) };
+        match *effect {
+            Effect::Set { key, .. } | Effect::Store { key, .. } | Effect::Delete { key } => {
+                _ = stale.remove(database, key)
+            }
+            Effect::Clear => stale.clear(database),
+            Effect::Swap { with } => {
+                self.inside.drain(..).for_each(|inside| _ = stale.insert(inside.database, &inside.key));
+                stale.swap(database, with);
+                return passed.push(database, effect);
+            }
+            Effect::Rename { key, database: into, to } if stale.contains(database, key) => {
+                stale.remove(database, key);
+                stale.insert(into, to);
+                self.inside.retain(|inside| !inside.is_of(into, to));
+                return passed.push(database, &Effect::Delete { key });
+            }
+            Effect::Rename { database: into, to, .. } => _ = stale.remove(into, to),
+            _ if effect.key().is_some_and(|key| stale.contains(database, key)) => return,
+            _ => {}
+        }
+        self.follow_one(database, effect, hasher, passed);
     }
 
     fn follow_one(

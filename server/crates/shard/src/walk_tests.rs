@@ -418,8 +418,17 @@ fn with_a_stream() -> Source {
     source
 }
 
-fn walk_over(mut source: Source, events: &[Event], chunk_bytes: usize) -> (Tables, Tables) {
-    let (mut copy, mut walk) = (tables(12), Walk::new());
+fn walk_over(source: Source, events: &[Event], chunk_bytes: usize) -> (Tables, Tables) {
+    walk_into(tables(12), Walk::new(), source, events, chunk_bytes)
+}
+
+fn walk_into(
+    mut copy: Tables,
+    mut walk: Walk,
+    mut source: Source,
+    events: &[Event],
+    chunk_bytes: usize,
+) -> (Tables, Tables) {
     let step = |walk: &mut Walk, source: &Source, copy: &mut Tables| {
         let chunk = walk.step(&source.tables, slot(), small(chunk_bytes));
         chunk.parts.iter().for_each(|part| apply(copy, part));
@@ -450,6 +459,27 @@ proptest! {
         chunk_bytes in prop_oneof![Just(1usize), 100..3000usize],
     ) {
         let (source, copy) = walk_among_writers(&events, chunk_bytes);
+        prop_assert_eq!(content(&copy), content(&source));
+    }
+
+    #[test]
+    fn a_walk_of_the_keys_that_a_copy_has_changed_repairs_it_whoever_writes_meanwhile(
+        surplus in prop::collection::vec((0..8u8, action()), 0..8),
+        missed in prop::collection::vec(event(), 0..30),
+        mut events in prop::collection::vec(event(), 0..30),
+        chunk_bytes in prop_oneof![Just(1usize), 100..3000usize],
+    ) {
+        let [mut source, mut diverged] = [Source::new(), Source::new()];
+        source.fill();
+        diverged.fill();
+        let mut record = EffectsBuf::default();
+        surplus.iter().for_each(|(key, action)| diverged.act(*key, action, &mut record));
+        let mut stale = KeySet::default();
+        for (database, effect) in EffectIter::new(&record.take()).map(Result::unwrap) {
+            effect.written_keys(database).for_each(|(database, key)| _ = stale.insert(database, key));
+        }
+        events.splice(..0, missed.into_iter().filter(|event| matches!(event, Event::Write(_))));
+        let (source, copy) = walk_into(diverged.tables, Walk::of_keys(stale), source, &events, chunk_bytes);
         prop_assert_eq!(content(&copy), content(&source));
     }
 

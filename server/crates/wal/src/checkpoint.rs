@@ -371,7 +371,8 @@ pub(super) fn read_checkpoint<S: Storage>(
             | RecordKind::WriteEnd
             | RecordKind::Begin
             | RecordKind::Commit
-            | RecordKind::Settled => {
+            | RecordKind::Settled
+            | RecordKind::RewindBegin => {
                 return Err(format!("a {:?} has no place in a checkpoint", header.kind));
             }
             RecordKind::Effects

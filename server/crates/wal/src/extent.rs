@@ -45,9 +45,8 @@ impl SlotStart {
 
     /// Is a record of that kind, at that position, not in the checkpoint?
     pub fn admits(self, kind: RecordKind, position: LogPosition) -> bool {
-        let builds = matches!(kind, RecordKind::InstallBegin | RecordKind::InstallPart);
         position >= self.all
-            || builds && self.building.is_some_and(|from| position >= from)
+            || kind.is_staged() && self.building.is_some_and(|from| position >= from)
             // Promises of many slots are one record, and no promise is ever taken back.
             || kind == RecordKind::Promise
             // What they say of transactions is not about one slot.

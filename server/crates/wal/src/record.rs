@@ -73,9 +73,21 @@ pub enum RecordKind {
     CheckpointSlot = 15,
     /// All of the checkpoint has been given. See [`crate::checkpoint`].
     CheckpointEnd = 16,
+    /// As `InstallBegin`, but the transfer's parts change the present copy instead of an empty one. Only in logs.
+    RewindBegin = 17,
 }
 
 impl RecordKind {
+    /// Whether it is the first record of a transfer.
+    pub const fn begins_transfer(self) -> bool {
+        matches!(self, Self::InstallBegin | Self::RewindBegin)
+    }
+
+    /// Whether it counts only once its transfer has an `InstallDone`.
+    pub const fn is_staged(self) -> bool {
+        self.begins_transfer() || matches!(self, Self::InstallPart)
+    }
+
     /// The kind of that number.
     pub const fn from_u8(raw: u8) -> Option<Self> {
         Some(match raw {
@@ -95,6 +107,7 @@ impl RecordKind {
             14 => Self::Settled,
             15 => Self::CheckpointSlot,
             16 => Self::CheckpointEnd,
+            17 => Self::RewindBegin,
             _ => return None,
         })
     }
@@ -273,7 +286,7 @@ mod tests {
     use super::*;
 
     fn any_header() -> impl Strategy<Value = RecordHeader> {
-        (1u8..=16, 0..SlotId::COUNT, any::<u64>(), any::<u64>()).prop_map(|(kind, slot, epoch, seq)| {
+        (1u8..=17, 0..SlotId::COUNT, any::<u64>(), any::<u64>()).prop_map(|(kind, slot, epoch, seq)| {
             RecordHeader {
                 kind: RecordKind::from_u8(kind).unwrap(),
                 slot: SlotId::new(slot).unwrap(),

@@ -61,8 +61,9 @@ fn read<S: Storage>(
             passed += 1;
             return Ok(());
         }
-        if header.kind == RecordKind::InstallBegin {
+        if header.kind.begins_transfer() {
             // So that no slot is in memory twice: an unfinished transfer never begins, and another one first drops the old copy.
+            // A rewind changes that copy in place.
             let reach = checkpoint.as_ref().map(|checkpoint| &checkpoint.reach);
             let complete = complete.get_or_insert_with(|| {
                 let mut transfers = Transfers::default();
@@ -72,9 +73,10 @@ fn read<S: Storage>(
                     }
                     Ok(())
                 };
-                Scan::run(storage, dir, identity, last_end, reach, &mut note).ok().map(|_| transfers.complete)
+                Scan::run(storage, dir, identity, last_end, reach, &mut note).ok().map(|_| transfers)
             });
-            match complete.as_ref().map(|complete| complete.contains(&position)) {
+            match complete.as_ref().map(|transfers| transfers.is_finished(position)) {
+                Some(true) if header.kind == RecordKind::RewindBegin => {}
                 Some(true) => sink(RecordHeader { kind: RecordKind::Drop, ..header }, &[])?,
                 Some(false) => return Ok(()),
                 // This scan will meet the same error.
@@ -103,7 +105,7 @@ fn read<S: Storage>(
 
 /// Finds the transfers that a log has to their end.
 #[derive(Default)]
-struct Transfers {
+pub struct Transfers {
     /// The position and the id of each slot's unfinished one.
     open: BTreeMap<SlotId, (LogPosition, Vec<u8>)>,
     /// The positions at which the finished ones begin.
@@ -111,8 +113,14 @@ struct Transfers {
 }
 
 impl Transfers {
-    fn note(&mut self, position: LogPosition, header: RecordHeader, payload: &[u8]) {
-        if header.kind == RecordKind::InstallBegin {
+    /// Whether the transfer that begins at this position has ended.
+    pub fn is_finished(&self, begin: LogPosition) -> bool {
+        self.complete.contains(&begin)
+    }
+
+    /// Takes the log's next record.
+    pub fn note(&mut self, position: LogPosition, header: RecordHeader, payload: &[u8]) {
+        if header.kind.begins_transfer() {
             self.open.insert(header.slot, (position, payload.to_vec()));
         } else if matches!(header.kind, RecordKind::InstallDone | RecordKind::Drop)
             && let Some((begin, id)) = self.open.remove(&header.slot)

@@ -292,6 +292,7 @@ impl Scan {
             | RecordKind::Promise
             | RecordKind::Drop
             | RecordKind::InstallBegin
+            | RecordKind::RewindBegin
             | RecordKind::InstallPart
             | RecordKind::InstallDone
             | RecordKind::SetPosition

@@ -69,8 +69,7 @@ impl SlotRead {
         found: &mut SlotRecords,
     ) -> io::Result<()> {
         found.next = each_record(input, range.start..range.end.min(self.end), |header, record| {
-            let is_data =
-                is_write(header) || matches!(header.kind, RecordKind::InstallBegin | RecordKind::InstallPart);
+            let is_data = is_write(header) || header.kind.is_staged();
             if is_data && self.first_seqs.get(&header.slot).is_some_and(|first| header.seq >= *first) {
                 found.records.extend_from_slice(record);
             }

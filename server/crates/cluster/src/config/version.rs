@@ -8,7 +8,7 @@ use std::fmt;
 use super::{ClusterState, ConfigCommand, DatabaseChange};
 
 /// The newest peer protocol that this build speaks.
-pub const PEER_VERSION: u16 = 7;
+pub const PEER_VERSION: u16 = 8;
 /// The oldest one. A cluster that has stored no version uses it.
 pub const PEER_VERSION_MIN: u16 = 2;
 
@@ -71,6 +71,10 @@ pub enum Feature {
     Relocation,
     /// Stored users with the rule `db=` or `resetdbs`.
     DatabaseRules,
+    /// Repairs of diverged copies that send only what differs.
+    Rewinds,
+    /// Reports of free memory and disk space, before a change of mode.
+    FreeSpace,
 }
 
 impl Feature {
@@ -97,6 +101,7 @@ impl Feature {
             | Self::Memory
             | Self::SearchOptions => 6,
             Self::KeyCounts | Self::Outcomes | Self::Pacing | Self::Relocation | Self::DatabaseRules => 7,
+            Self::Rewinds | Self::FreeSpace => 8,
         }
     }
 
@@ -123,6 +128,8 @@ impl Feature {
             Self::Pacing => "Paced transfers",
             Self::Relocation => "Standalone clusters, and changes of mode that keep the keys,",
             Self::DatabaseRules => "The ACL rules db= and resetdbs",
+            Self::Rewinds => "Rewinds of diverged copies",
+            Self::FreeSpace => "Reports of free space",
             Self::Lanes => "Shared connections",
             Self::Timelines => "Timelines",
             Self::Memory => "Eviction budgets",

@@ -242,6 +242,8 @@ metrics! {
         defrag_key_misses,
         /// Copies that have caught up from this node's log.
         log_catch_ups,
+        /// Diverged copies to which this node has sent only what differs.
+        rewinds,
         /// Links that were closed because too much waited for their replica.
         replicas_dropped,
         /// Reads that found their key.

@@ -1,5 +1,6 @@
 //! The primary's side of a slot: offers, followers, records and acks.
 
+use bytes::Bytes;
 use carousel_cluster::config::Feature;
 use carousel_commands::Now;
 use carousel_protocol::{Incarnation, NodeId, Position, Seq, ShardId, SlotId};
@@ -163,6 +164,11 @@ impl Primary {
         }
         (follower.state, follower.acked) = (FollowerState::InStep, position.seq);
         Some(Attached::InStep)
+    }
+
+    /// The records after `seq`. `None` if the tail lacks the first of them.
+    pub(crate) fn tail_after(&self, tail: Tail, seq: Seq) -> Option<Vec<Bytes>> {
+        Some(self.tails.after(tail, seq)?.iter().map(|kept| kept.record.clone()).collect())
     }
 
     /// Sends the records after `seq`. Returns false if the tail lacks the first of them.

@@ -316,6 +316,7 @@ pub(crate) fn well_formed(kind: RecordKind, payload: &[u8]) -> bool {
         RecordKind::Promise
         | RecordKind::Drop
         | RecordKind::InstallBegin
+        | RecordKind::RewindBegin
         | RecordKind::InstallPart
         | RecordKind::InstallDone
         | RecordKind::Start

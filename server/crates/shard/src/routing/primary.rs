@@ -12,6 +12,7 @@ use crate::replication::primary::{Ack, Attached};
 use crate::replication::progress::WriteMark;
 use crate::slot::{FollowerId, FollowerState, PeerIndex};
 use crate::transfer::catch_up::queue_catch_up;
+use crate::transfer::rewind::{ask_for_surplus, take_surplus};
 use crate::transfer::source::queue_transfer;
 use crate::view::{Peers, Upkeep};
 
@@ -90,6 +91,16 @@ impl Shard {
             ToPrimary::Standing { slot, attach, incarnation, copy } => {
                 self.follower_stands(FollowerId { slot, peer, attach }, incarnation, copy)
             }
+            ToPrimary::Surplus { slot, attach, surplus } => {
+                if self.slots.own_index(slot).is_some() {
+                    take_surplus(
+                        &mut context!(self),
+                        &mut self.primary,
+                        FollowerId { slot, peer, attach },
+                        surplus,
+                    );
+                }
+            }
             ToPrimary::Refuse { slot, attach, promised } => {
                 self.follower_refused(peer, slot, attach, promised)
             }
@@ -135,7 +146,12 @@ impl Shard {
                 self.turn.commits.push(index);
                 self.follower_changed(index);
             }
-            Some(Attached::Behind(seq)) => queue_catch_up(&mut context!(self), &mut self.primary, from, seq),
+            Some(Attached::Behind(seq)) => {
+                queue_catch_up(&mut context!(self), &mut self.primary, from, seq, None)
+            }
+            Some(Attached::WithoutPrefix) if copy.is_some() => {
+                ask_for_surplus(&mut context!(self), &mut self.primary, from)
+            }
             Some(Attached::WithoutPrefix) => queue_transfer(&mut context!(self), &mut self.primary, from),
         }
     }

@@ -12,13 +12,14 @@ use crate::budget::account::Usage;
 use crate::budget::coldness::Coldness;
 use crate::context::context;
 use crate::limits::TRANSFER_PART_BYTES_MAX;
-use crate::message::{MessageError, ToReplica};
+use crate::message::{KeySet, MessageError, ToReplica};
 use crate::replication::prefetching::{GROUP_FRAMES, prefetch_frames, prefetch_pending};
 use crate::replication::replica::{note_commit, set_position, well_formed};
 use crate::replication::replica_read::{probe_answered, replica_read_quorum};
 use crate::replication::set_aside::{is_from_before, keys_as_commands};
 use crate::slot::{LinkId, Serve};
 use crate::transfer::target::transfer_began;
+use crate::turn::Asker;
 use crate::view::{Control, Peers, Upkeep};
 use crate::{Consistency, Refusal, Request, Shard, too_few_copies};
 
@@ -184,7 +185,19 @@ impl Shard {
             }
             ToReplica::TransferBegin { slot, attach } => {
                 if self.replica.building_index(&mut self.slots, link, slot, attach).is_some() {
-                    transfer_began(&mut context!(self), link, slot, attach);
+                    transfer_began(&mut context!(self), link, slot, attach, None);
+                }
+            }
+            ToReplica::Diverged { slot, attach, position, history } => {
+                if self.replica.building_index(&mut self.slots, link, slot, attach).is_some() {
+                    let asker = Asker { slot, link, attach };
+                    self.surplus_searches.begin(
+                        &mut context!(self),
+                        &mut self.replica,
+                        asker,
+                        &history,
+                        position.seq,
+                    );
                 }
             }
             ToReplica::TransferPart { slot, attach, effects } => {
@@ -334,13 +347,13 @@ impl Shard {
         Ok(())
     }
 
-    /// Sets the copy aside if it dates from before the lossy recovery of `loss_epoch`.
-    pub(crate) fn set_aside(&mut self, slot: SlotId, loss_epoch: Epoch) {
+    /// Sets the copy aside if it dates from before the lossy recovery of `loss_epoch`: all of it, or only the keys of its surplus.
+    pub(crate) fn set_aside(&mut self, slot: SlotId, loss_epoch: Epoch, surplus: Option<&KeySet>) {
         let index = self.slots.index(slot);
         if !is_from_before(&self.slots, slot, loss_epoch) {
             return;
         }
         self.apply_up_to(index, Seq(u64::MAX));
-        keys_as_commands(&self.tables, slot, &mut self.turn.set_aside);
+        keys_as_commands(&self.tables, slot, surplus, &mut self.turn.set_aside);
     }
 }

@@ -106,6 +106,13 @@ impl Log<'_> {
                     shard.follower_changed(index);
                 }
             }
+            (ReadPurpose::Surplus(asker), found) => shard.surplus_searches.take_read(
+                &mut context!(shard),
+                &mut shard.replica,
+                asker,
+                &read,
+                found,
+            ),
             (ReadPurpose::Load(slot), Some(found)) => shard.load_from_log(slot, read.end, found),
             (ReadPurpose::Load(_), None) => return false,
         }
@@ -293,7 +300,11 @@ impl Shard {
             self.receipts.note_replaced(slot);
         }
         if replication.standing(last_seq).is_some_and(|old| !history.contains(old, position.seq)) {
-            self.set_aside(slot, loss_epoch);
+            self.set_aside(slot, loss_epoch, incoming.surplus.as_ref());
+        }
+        if incoming.surplus.is_some() {
+            // The parts build on all records up to the fork.
+            self.apply_up_to(index, Seq(u64::MAX));
         }
         let payload = [&attach.to_le_bytes()[..], &history.encode()].concat();
         self.slots[index].catch_up_to(position.seq, history);

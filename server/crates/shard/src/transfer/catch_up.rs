@@ -7,25 +7,34 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use carousel_cluster::config::Feature;
+use carousel_commands::{Tables, append_payload};
 use carousel_protocol::{Position, Seq, SlotId};
-use carousel_wal::record::record_bytes;
+use carousel_wal::record::{effects_of_checked, record_bytes};
 use carousel_wal::slot_read::{SlotRead, SlotRecords, Start};
 use carousel_wal::{RecordHeader, RecordKind};
 
-use super::source::queue_transfer;
-use super::{LogRead, ReadPurpose, Transfers, is_big};
+use super::source::{begin_walk, queue_transfer};
+use super::{LogRead, ReadPurpose, Transfers, Walk, is_big};
+use crate::history::EpochHistory;
+
 use crate::Slots;
 use crate::context::Context;
-use crate::links::LogPass;
+use crate::links::{LogPass, Peer};
 use crate::message::{ToReplica, encode_record};
 use crate::replication::Primary;
 use crate::slot::{CatchUp, FollowerId, FollowerState, PeerIndex};
 
 /// The first missed records are looked for within so many times the slots' size from the log's end. The log has other slots too.
-const SEARCHED_SIZES: u64 = 3;
+pub(super) const SEARCHED_SIZES: u64 = 3;
 
 /// Queues a follower that has the slot's records up to `seq`: for the next pass, or for a transfer if that is certainly shorter.
-pub(crate) fn queue_catch_up(cx: &mut Context<'_>, primary: &mut Primary, to: FollowerId, seq: Seq) {
+pub(crate) fn queue_catch_up(
+    cx: &mut Context<'_>,
+    primary: &mut Primary,
+    to: FollowerId,
+    seq: Seq,
+    rewind: Option<Box<Walk>>,
+) {
     let mut bytes_left = cx.tables.used_bytes_of(to.slot);
     if is_big(cx.config, cx.tables, bytes_left) {
         bytes_left += cx.config.options.limits.write_credit_bytes;
@@ -34,7 +43,7 @@ pub(crate) fn queue_catch_up(cx: &mut Context<'_>, primary: &mut Primary, to: Fo
     let is_possible = missed_bytes_min < bytes_left && cx.config.supports(Feature::Memory);
     match cx.slots.follower_mut(to).filter(|follower| follower.member && is_possible) {
         Some(follower) => {
-            follower.state = FollowerState::CatchingUp(Box::new(CatchUp { sent: seq, bytes_left }));
+            follower.state = FollowerState::CatchingUp(Box::new(CatchUp { sent: seq, bytes_left, rewind }));
             primary.peers[to.peer].behind.push(to);
             cx.turn.more = true;
         }
@@ -91,6 +100,8 @@ fn transfer_instead(cx: &mut Context<'_>, primary: &mut Primary, to: FollowerId)
 /// Where a follower stands after a read.
 enum Progress {
     InStep,
+    /// It has the effects of all records, and needs this walk of its surplus keys.
+    NeedsWalk(Box<Walk>),
     Advanced,
     /// The read had no record for it.
     Unchanged,
@@ -122,11 +133,17 @@ impl Transfers {
         let mut in_step = Vec::new();
         for (slot, records) in by_slot {
             let Some(&to) = pass.followers.get(&slot) else { continue };
-            match send_records(cx.slots, primary, to, &records) {
+            match send_records(cx, primary, to, &records) {
                 Some(Progress::Advanced) => continue,
                 Some(Progress::Unchanged) if !is_at_end => continue,
                 Some(Progress::Unchanged | Progress::NeedsTransfer) => transfer_instead(cx, primary, to),
                 Some(Progress::InStep) => in_step.push(slot),
+                Some(Progress::NeedsWalk(walk)) => {
+                    begin_walk(cx, to, walk);
+                    // It is short, and until it ends, each write to the slot takes from its credit.
+                    primary.peers[peer].transfers.push_front((slot, to.attach));
+                    self.counters.rewinds += 1;
+                }
                 None => {}
             }
             pass.followers.remove(&slot);
@@ -142,41 +159,80 @@ impl Transfers {
 
 /// Sends those of a slot's records that the follower needs next. `None` if it is not catching up any more.
 fn send_records(
-    slots: &mut Slots,
+    cx: &mut Context<'_>,
     primary: &mut Primary,
     to: FollowerId,
     records: &[(RecordHeader, &[u8])],
 ) -> Option<Progress> {
-    let CatchUp { mut sent, bytes_left } = *catch_up_of(slots, to)?;
-    let last_seq = slots.slot(to.slot).last_seq;
-    let copy = slots.slot(to.slot).replication.as_ref()?;
-    let link = &mut primary.peers[to.peer];
-    let mut bytes = 0;
+    let catch_up = catch_up_of(cx.slots, to)?;
+    let mut rewind = catch_up.rewind.take();
+    let CatchUp { mut sent, bytes_left, .. } = *catch_up;
+    let last_seq = cx.slots.slot(to.slot).last_seq;
+    let copy = cx.slots.slot(to.slot).replication.as_ref()?;
+    let mut missed = Vec::new();
     let mut has_gap = false;
-    for (header, record) in records {
-        // The log may also have records of a primary that was deposed.
-        let is_of_history = matches!(header.kind, RecordKind::Effects | RecordKind::Barrier)
-            && copy.history.contains(Position { epoch: header.epoch, seq: header.seq }, last_seq);
-        has_gap |= is_of_history && header.seq > sent.next();
-        if is_of_history && header.seq == sent.next() {
-            encode_record(&mut link.out, record);
-            link.sent += 1;
+    for (header, record) in
+        records.iter().filter(|(header, _)| is_on_history(header, &copy.history, last_seq))
+    {
+        has_gap |= header.seq > sent.next();
+        if header.seq == sent.next() {
+            missed.push(*record);
             sent = header.seq;
-            bytes += record.len();
         }
     }
-    let apply = link.in_flight.len();
-    link.send(to, &ToReplica::Apply { slot: to.slot }, None, bytes);
-    if primary.send_tail(to, copy.tail, sent) || sent == last_seq {
-        primary.peers[to.peer].in_flight[apply].seq = Some(sent);
-        slots.follower_mut(to)?.state = FollowerState::InStep;
-        return Some(Progress::InStep);
+    let bytes = missed.iter().map(|record| record.len()).sum();
+    let link = &mut primary.peers[to.peer];
+    if let Some(walk) = &mut rewind {
+        let part_bytes = cx.config.options.limits.chunk_bytes;
+        send_effects(link, to, passed_by(walk, cx.tables, missed), part_bytes);
+        if let Some(rest) = primary.tail_after(copy.tail, sent).or((sent == last_seq).then(Vec::new)) {
+            send_effects(&mut primary.peers[to.peer], to, passed_by(walk, cx.tables, rest), part_bytes);
+            return rewind.map(Progress::NeedsWalk);
+        }
+    } else {
+        missed.iter().for_each(|record| encode_record(&mut link.out, record));
+        link.sent += missed.len() as u64;
+        let apply = link.in_flight.len();
+        link.send(to, &ToReplica::Apply { slot: to.slot }, None, bytes);
+        if primary.send_tail(to, copy.tail, sent) || sent == last_seq {
+            primary.peers[to.peer].in_flight[apply].seq = Some(sent);
+            cx.slots.follower_mut(to)?.state = FollowerState::InStep;
+            return Some(Progress::InStep);
+        }
     }
     if has_gap || bytes >= bytes_left {
         return Some(Progress::NeedsTransfer);
     }
-    *catch_up_of(slots, to)? = CatchUp { sent, bytes_left: bytes_left - bytes };
+    *catch_up_of(cx.slots, to)? = CatchUp { sent, bytes_left: bytes_left - bytes, rewind };
     Some(if bytes > 0 { Progress::Advanced } else { Progress::Unchanged })
+}
+
+/// Whether a record of a log is one of the copy with this history. The log may also have those of a primary that was deposed.
+pub(super) fn is_on_history(header: &RecordHeader, history: &EpochHistory, last_seq: Seq) -> bool {
+    matches!(header.kind, RecordKind::Effects | RecordKind::Barrier)
+        && history.contains(Position { epoch: header.epoch, seq: header.seq }, last_seq)
+}
+
+/// What a walk passes on of each record.
+fn passed_by(
+    walk: &mut Walk,
+    tables: &Tables,
+    records: Vec<impl AsRef<[u8]>>,
+) -> impl Iterator<Item = Vec<u8>> {
+    records
+        .into_iter()
+        .filter_map(|record| Some(walk.follow(effects_of_checked(record.as_ref())?, tables.hasher())))
+}
+
+/// Sends payloads as the parts of a transfer, and joins short ones up to `part_bytes`.
+fn send_effects(link: &mut Peer, to: FollowerId, payloads: impl Iterator<Item = Vec<u8>>, part_bytes: usize) {
+    let mut payloads = payloads.filter(|payload| !payload.is_empty()).peekable();
+    while let Some(mut part) = payloads.next() {
+        while let Some(next) = payloads.next_if(|next| part.len() + next.len() <= part_bytes) {
+            append_payload(&mut part, &next);
+        }
+        link.send_part(to, part.into());
+    }
 }
 
 fn catch_up_of(slots: &mut Slots, to: FollowerId) -> Option<&mut CatchUp> {

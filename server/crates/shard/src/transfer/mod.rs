@@ -10,8 +10,8 @@ pub(crate) mod catch_up;
 pub mod change;
 pub(crate) mod loading;
 pub(crate) mod pacing;
-
 mod request;
+pub(crate) mod rewind;
 pub mod source;
 pub mod target;
 pub(crate) mod target_set;
@@ -64,6 +64,8 @@ pub struct Counters {
     pub plan: u64,
     /// Copies that have caught up from this shard's log.
     pub log_catch_ups: u64,
+    /// Diverged copies that have got only what differs.
+    pub rewinds: u64,
 }
 
 /// A big slot has at least this fraction of its shard's bytes. So the log is read seldom, however much the shard holds.

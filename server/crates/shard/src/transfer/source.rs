@@ -5,7 +5,7 @@ use carousel_cluster::planted::{Bug, is_planted};
 use carousel_protocol::{Position, SlotId};
 
 use super::request::count_requested_transfer;
-use super::{Counters, Transfers};
+use super::{Counters, Transfers, Walk};
 use crate::context::Context;
 use crate::replication::{Primary, ToReplica};
 use crate::slot::{Follower, FollowerId, FollowerState, PeerIndex, WriteCredit};
@@ -63,13 +63,11 @@ impl Transfers {
         let (FollowerId { slot, attach, .. }, link) = (to, &mut primary.peers[to.peer]);
         let (index, bandwidth, mut limits) =
             (cx.slots.index(slot), self.bandwidth_left(cx.config), cx.config.options.limits);
-        let follower = cx.slots.follower_mut(to)?;
-        if follower.state == FollowerState::WaitsForTransfer {
-            follower.state = FollowerState::Filling(Box::default());
-            let slot_bytes = cx.tables.used_bytes_of(slot);
-            follower.credit = WriteCredit::new(slot_bytes + limits.write_credit_bytes);
+        if cx.slots.follower_mut(to)?.state == FollowerState::WaitsForTransfer {
+            begin_walk(cx, to, Box::default());
             link.send(to, &ToReplica::TransferBegin { slot, attach }, None, 0);
         }
+        let follower = cx.slots.follower_mut(to)?;
         let FollowerState::Filling(walk) = &mut follower.state else { return None };
         let is_newcomer = !follower.member;
         if is_newcomer {
@@ -129,6 +127,14 @@ impl Transfers {
     }
 }
 
+/// From now on, the follower gets what the walk passes on of each write.
+pub(super) fn begin_walk(cx: &mut Context<'_>, to: FollowerId, walk: Box<Walk>) {
+    let credit_bytes = cx.tables.used_bytes_of(to.slot) + cx.config.options.limits.write_credit_bytes;
+    let follower = cx.slots.follower_mut(to).expect("the caller has found it");
+    follower.state = FollowerState::Filling(walk);
+    follower.credit = WriteCredit::new(credit_bytes);
+}
+
 /// Queues a transfer of the slot to a follower. Copies that count for W go before newcomers of a move.
 pub(crate) fn queue_transfer(
     cx: &mut Context<'_>,
@@ -142,7 +148,14 @@ pub(crate) fn queue_transfer(
     }
     let queue = &mut primary.peers[peer].transfers;
     if member && !queue.is_empty() {
-        queue.insert(1, (slot, attach)); // the first is under way
+        // The first is under way, and so is one that a rewind has overtaken.
+        let is_under_way = |&&(slot, attach): &&(SlotId, u64)| {
+            let follower = cx.slots.follower_mut(FollowerId { slot, peer, attach });
+            follower.is_some_and(|follower| {
+                follower.member && matches!(follower.state, FollowerState::Filling(_))
+            })
+        };
+        queue.insert(1 + queue.iter().skip(1).take_while(is_under_way).count(), (slot, attach));
     } else {
         queue.push_back((slot, attach));
     }

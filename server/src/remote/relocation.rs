@@ -4,7 +4,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use carousel_cluster::SlotMask;
-use carousel_cluster::config::{ClusterState, RelocationStage};
+use carousel_cluster::config::{ClusterState, MemberStatus, RelocationStage};
 use carousel_runtime::current;
 use carousel_shard::distributed::{Action, Answer};
 use carousel_shard::relocation::Mover;
@@ -48,8 +48,13 @@ impl Proxy {
     async fn reaches_all_replicas(&self, state: &ClusterState) -> bool {
         let replicas = state.slots.runs().iter().map(|run| run.replicas.len() - 1).min().unwrap_or(0);
         let slots = SlotMask::all();
+        let has_failed_node = || {
+            let map = self.handle.node.map();
+            !map.unreachable.is_empty()
+                || map.state.health.values().any(|health| health.status == MemberStatus::Standby)
+        };
         let node_fails = async {
-            while self.handle.node.map().unreachable.is_empty() {
+            while !has_failed_node() {
                 let _ = self.next_map().await;
             }
         };

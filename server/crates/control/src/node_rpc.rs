@@ -24,6 +24,7 @@ use tokio::sync::mpsc;
 use crate::controller::Input;
 use crate::healing::witnesses::{LogEnds, Witness};
 use crate::pubsub::{Chunk, Receiver};
+use crate::relocation::space::FreeSpace;
 use crate::report::activity::{Activity, activity_here};
 use crate::report::usage::{Answer, Question, Usage};
 
@@ -88,6 +89,8 @@ pub enum NodeRequest {
     MoveFigures,
     /// Do your part of a change of mode.
     Relocation(crate::relocation::member::Question),
+    /// How much memory and disk space does your machine have left?
+    FreeSpace,
 }
 
 /// The answer.
@@ -135,6 +138,8 @@ pub enum NodeReply {
     MoveFigures(MoveFigures),
     /// To [`NodeRequest::Relocation`]; `None` if the node could not do it.
     Relocation(Option<carousel_shard::relocation::Coordination>),
+    /// To [`NodeRequest::FreeSpace`].
+    FreeSpace(FreeSpace),
 }
 
 /// The sum of [`carousel_shard::view::Stats::slots_safe_without`] over a node's shards.
@@ -210,6 +215,7 @@ pub(super) fn node_handler(
                 Ok(NodeRequest::Relocation(question)) => {
                     NodeReply::Relocation(crate::relocation::member::answer(view, shards, question).await)
                 }
+                Ok(NodeRequest::FreeSpace) => NodeReply::FreeSpace(FreeSpace::here(view)),
                 Ok(NodeRequest::LastLogEnds) => NodeReply::LastLogEnds(witness.last_of(from)),
                 Ok(NodeRequest::SealWithGap(epoch, slots)) => {
                     let reply = seal_here(view, shards, epoch, &slots).await;

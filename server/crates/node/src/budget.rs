@@ -2,10 +2,18 @@
 
 use super::NodeView;
 use crate::limits;
+use crate::metrics::process::total_memory_bytes;
+use crate::platform::{available_memory_bytes, rss_bytes};
 
 /// The most that a process needs without any key. A node that starts with data and gets writes at once never sees the true figure.
 pub(crate) fn base_bytes(shards: usize) -> u64 {
     (12 + 5 * shards as u64) << 20
+}
+
+/// The memory that the process can still get from its machine, within its container's limit.
+pub fn free_memory_bytes() -> Option<u64> {
+    let within_limit = total_memory_bytes().saturating_sub(rss_bytes()?);
+    Some(available_memory_bytes().map_or(within_limit, |available| available.min(within_limit)))
 }
 
 impl NodeView {

@@ -24,6 +24,7 @@ mod to_shard;
 pub mod users;
 mod view;
 
+pub use budget::free_memory_bytes;
 pub use carousel_settings::REDIS_VERSION;
 pub use map_view::{Coverage, MapView, PrimaryRange};
 pub use published::Published;

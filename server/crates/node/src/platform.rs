@@ -22,9 +22,18 @@ mod system {
     }
 
     pub fn machine_memory_bytes() -> Option<u64> {
-        let text = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
-        let kib = text.strip_prefix("MemTotal:").and_then(|rest| rest.split_ascii_whitespace().next());
-        kib.and_then(|kib| kib.parse::<u64>().ok()).map(|kib| kib * 1024)
+        meminfo_bytes("MemTotal:")
+    }
+
+    /// What programs can still get without swapping.
+    pub fn available_memory_bytes() -> Option<u64> {
+        meminfo_bytes("MemAvailable:")
+    }
+
+    fn meminfo_bytes(name: &str) -> Option<u64> {
+        let text = std::fs::read_to_string("/proc/meminfo").ok()?;
+        let kib = text.lines().find_map(|line| line.strip_prefix(name))?.split_ascii_whitespace().next()?;
+        Some(kib.parse::<u64>().ok()? * 1024)
     }
 }
 
@@ -43,6 +52,10 @@ mod system {
     /// The allocator's estimate, which leaves out code, stacks and mapped files.
     pub fn rss_bytes() -> Option<u64> {
         Some(tikv_jemalloc_ctl::stats::resident::read().ok()? as u64)
+    }
+
+    pub fn available_memory_bytes() -> Option<u64> {
+        None
     }
 
     pub fn machine_memory_bytes() -> Option<u64> {

@@ -5,10 +5,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use carousel_protocol::{Database, Epoch, NodeId, SlotId};
+use carousel_protocol::{Database, Epoch, NodeId, SlotId, SlotRun};
 use serde::{Deserialize, Serialize};
 
-use super::ClusterState;
+use super::{ClusterState, MemberStatus, SlotRange};
 
 /// Why a relocation cannot go on. Its copies may be incomplete.
 pub const RELOCATION_DISTURBED: &str = "a node has failed or slots have moved meanwhile";
@@ -113,6 +113,30 @@ impl ClusterState {
         homes
     }
 
+    /// Whether the relocation can no longer switch, because a slot may have changed its primary since the freeze.
+    pub fn is_relocation_disturbed(&self) -> bool {
+        self.databases.relocation.as_ref().is_some_and(|relocation| {
+            !matches!(relocation.stage, RelocationStage::Draining | RelocationStage::Sweeping)
+                && (relocation.epoch != self.last_epoch || self.slots.runs().iter().any(|run| run.recovering))
+        })
+    }
+
+    /// A member that has failed or restarted, and is not back in full service. Its failback would disturb a relocation.
+    pub fn pending_failback(&self) -> Option<NodeId> {
+        let is_on_standby = |node: &NodeId| self.health_of(*node).status == MemberStatus::Standby;
+        let next_primary = |run: &SlotRun| {
+            let can_lead = |node: &NodeId| self.is_active(*node) && run.replicas.contains(node);
+            let mut wanted =
+                SlotRange::of(run).slots().filter_map(|slot| self.wanted_primaries(slot).find(can_lead));
+            wanted.find(|node| *node != run.primary())
+        };
+        self.members
+            .keys()
+            .copied()
+            .find(is_on_standby)
+            .or_else(|| self.slots.runs().iter().find_map(next_primary))
+    }
+
     pub(super) fn begin_relocation(
         &mut self,
         coordinator: NodeId,
@@ -133,6 +157,7 @@ impl ClusterState {
 
     pub(super) fn advance_relocation(&mut self, id: u64, change: &RelocationChange) -> Result<(), String> {
         use RelocationStage::{Copying, Draining, Frozen, Sweeping, Switching};
+        let is_undisturbed = !self.is_relocation_disturbed();
         let modes = &mut self.databases;
         let Some(relocation) = modes.relocation.as_mut().filter(|_| modes.closed_at == id) else {
             return match change {
@@ -140,8 +165,6 @@ impl ClusterState {
                 _ => Err(RELOCATION_DISTURBED.into()),
             };
         };
-        let is_undisturbed =
-            relocation.epoch == self.last_epoch && !self.slots.runs().iter().any(|run| run.recovering);
         relocation.stage = match (relocation.stage, change) {
             (Draining, RelocationChange::Freeze) => {
                 relocation.epoch = self.last_epoch;
@@ -219,6 +242,21 @@ mod tests {
             assert_eq!(modes.revision_floors.get(&1), has_switched.then_some(&8));
             state.advance_relocation(id, &RelocationChange::End).unwrap();
             assert!(!state.databases.is_changing());
+        }
+    }
+
+    #[test]
+    fn a_failback_is_pending_until_the_displaced_primary_leads_again_unless_it_is_drained() {
+        let mut state = cluster_of_three(2);
+        let SlotRun { first, replicas, .. } = state.slots.runs()[0].clone();
+        state.preferred.update([(first, Some(replicas[0]))]);
+        assert_eq!(state.pending_failback(), None);
+        state.preferred.update([(first, Some(replicas[1]))]);
+        for (status, is_pending) in
+            [(MemberStatus::Standby, true), (MemberStatus::Active, true), (MemberStatus::Draining, false)]
+        {
+            state.health.entry(replicas[1]).or_default().status = status;
+            assert_eq!(state.pending_failback(), is_pending.then_some(replicas[1]));
         }
     }
 

@@ -34,9 +34,19 @@ pub(crate) enum DatabaseError {
     HasSessions { number: u16 },
     #[error(
         "the keys do not fit on {node}: it needs {needed_mib} MiB for the new copy beside the old one, and has {free_mib} MiB \
-         free. Nothing was changed; raise its maxmemory"
+         free. Nothing was changed; {remedy}"
     )]
-    NoMemory { node: String, needed_mib: u64, free_mib: u64 },
+    NoMemory { node: String, needed_mib: u64, free_mib: u64, remedy: &'static str },
+    #[error(
+        "the disk of {node} is too full: the new copy needs {needed_mib} MiB, and its logs have {free_mib} MiB left. Nothing \
+         was changed; free some space there"
+    )]
+    NoDisk { node: String, needed_mib: u64, free_mib: u64 },
+    #[error(
+        "{node} has failed or restarted, and has yet to get its slots back, which would interrupt the change. Nothing was \
+         changed; try again when 'status' shows it with its primary slots"
+    )]
+    Failback { node: String },
     #[error(
         "a standalone cluster has no shard endpoints. Nothing was changed; restart the nodes without announce-shards"
     )]

@@ -1,23 +1,26 @@
 //! What is checked before a relocation makes any client wait.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
-use carousel_cluster::config::{ClusterState, WantedModes};
+use carousel_cluster::config::{ClusterState, Feature, WantedModes};
 use carousel_protocol::{NodeId, SlotId};
 use carousel_shard::relocation::Coordination;
+use tokio::time::timeout;
 
-use super::ask_all;
 use super::member::{Task, coordination_here};
+use super::space::FreeSpace;
+use super::{ANSWER_TIMEOUT, ask_all, until_state};
 use crate::catalog::databases::Usage;
 use crate::catalog::error::DatabaseError;
 use crate::error::Result;
-use crate::node_rpc::{NodeStats, stats_here};
+use crate::node_rpc::{NodeReply, NodeRequest, ask, stats_here};
 use crate::run::Control;
 
 /// What a sharded database takes in each slot, besides its keys.
 const TABLE_BYTES: u64 = 256;
-/// A cache must not evict for the new copy, so the estimate of its size has this margin.
-const MARGIN_PERCENT: u64 = 20;
+/// A failback that is due is worth a short wait.
+const FAILBACK_PATIENCE: Duration = Duration::from_secs(3);
 
 pub(crate) async fn check_cluster(
     control: &Control,
@@ -43,10 +46,19 @@ pub(crate) async fn check_cluster(
         match all_stats.get(id) {
             None => return Err(DatabaseError::Silent { node }.into()),
             Some(stats) if stats.catching_up => return Err(DatabaseError::CatchingUp { node }.into()),
-            Some(stats) => check_memory(node, stats, added.get(id).copied().unwrap_or(0))?,
+            Some(stats) => free_space_of(control, state, *id).await?.check(
+                node,
+                stats,
+                added.get(id).copied().unwrap_or(0),
+            )?,
         }
     }
-    Ok(())
+    let _ =
+        timeout(FAILBACK_PATIENCE, until_state(control, |state| state.pending_failback().is_none())).await;
+    match control.cluster()?.pending_failback() {
+        Some(node) => Err(DatabaseError::Failback { node: state.address_of(node) }.into()),
+        None => Ok(()),
+    }
 }
 
 /// As [`check_cluster`], on the lone node that is about to create a standalone cluster.
@@ -56,7 +68,11 @@ pub(crate) async fn check_founder(control: &Control, address: &str, wanted: &Wan
     }
     check_sessions(&coordination_here(&control.shards).await.unwrap_or_default(), &wanted.numbers)?;
     let stats = stats_here(&control.view, &control.shards).await;
-    Ok(check_memory(address.into(), &stats, if stats.keys > 0 { stats.bytes } else { 0 })?)
+    Ok(FreeSpace::here(&control.view).check(
+        address.into(),
+        &stats,
+        if stats.keys > 0 { stats.bytes } else { 0 },
+    )?)
 }
 
 pub(super) fn check_sessions(found: &Coordination, numbers: &BTreeSet<u16>) -> Result<(), DatabaseError> {
@@ -66,17 +82,15 @@ pub(super) fn check_sessions(found: &Coordination, numbers: &BTreeSet<u16>) -> R
     }
 }
 
-fn check_memory(node: String, stats: &NodeStats, added: u64) -> Result<(), DatabaseError> {
-    let added = added + added * MARGIN_PERCENT / 100;
-    let free = stats.bytes_max.saturating_sub(stats.bytes);
-    if stats.bytes_max > 0 && added > free {
-        return Err(DatabaseError::NoMemory {
-            node,
-            needed_mib: added.div_ceil(1 << 20),
-            free_mib: free >> 20,
-        });
+/// Unknown until all nodes can report it.
+async fn free_space_of(control: &Control, state: &ClusterState, node: NodeId) -> Result<FreeSpace> {
+    if !state.supports(Feature::FreeSpace) {
+        return Ok(FreeSpace::default());
     }
-    Ok(())
+    match ask(&control.group, node, &NodeRequest::FreeSpace, ANSWER_TIMEOUT).await {
+        Ok(NodeReply::FreeSpace(free)) => Ok(free),
+        _ => Err(DatabaseError::Silent { node: state.address_of(node) }.into()),
+    }
 }
 
 /// What the new layout takes on each node, if a sharded database's keys spread evenly.

@@ -2,11 +2,15 @@
 
 mod checks;
 pub(crate) mod member;
+mod sickness;
+pub(crate) mod space;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use carousel_cluster::config::{ClusterState, DatabaseChange, RelocationChange, WantedModes};
+use carousel_cluster::config::{
+    ClusterState, DatabaseChange, RELOCATION_DISTURBED, RelocationChange, WantedModes,
+};
 use carousel_node::ToShard;
 use carousel_protocol::NodeId;
 use carousel_shard::relocation::Coordination;
@@ -16,6 +20,7 @@ use tokio::time::{Instant, sleep};
 
 pub(crate) use self::checks::{check_cluster, check_founder};
 use self::member::{Question, Task};
+use self::sickness::{TROUBLE_PATIENCE, until_sick};
 use crate::catalog::error::DatabaseError;
 use crate::error::{RequestError, Result};
 use crate::node_rpc::{NodeReply, NodeRequest, ask};
@@ -49,7 +54,12 @@ impl Coordinator<'_> {
         let began = Instant::now();
         let before = self.control.cluster()?.databases.clone();
         tracing::info!(databases = ?before.closed, "changing the mode of databases; their writes wait");
-        let switched = self.copy_and_switch().await;
+        let switched = tokio::select! {
+            switched = self.copy_and_switch() => switched,
+            () = until_state(self.control, ClusterState::is_relocation_disturbed) => {
+                Err(RequestError::Refused(RELOCATION_DISTURBED.into()))
+            }
+        };
         let until = Instant::now() + SWEEP_PATIENCE;
         while let Err(why) = self.sweep_and_open().await {
             if Instant::now() >= until {
@@ -95,7 +105,7 @@ impl Coordinator<'_> {
         let state = self.advance(RelocationChange::Abort).await?;
         if state.databases.closed_at == self.id && state.databases.is_changing() {
             self.move_keys(state).await?;
-            // A node that is down gets the deletions when it catches up.
+            // A node that is sick gets the deletions when it catches up.
             let _ = ask_all(self.control, Task::Sync).await;
             self.advance(RelocationChange::End).await?;
         }
@@ -115,7 +125,7 @@ impl Coordinator<'_> {
     }
 }
 
-/// Has every member do a task once it has this node's state. It fails, after the others are done, if one is down.
+/// Has every member do a task once it has this node's state. It fails, after the others are done, if one is sick.
 async fn ask_all(control: &Control, task: Task) -> Result<Coordination> {
     let state = control.cluster()?;
     let request = NodeRequest::Relocation(Question { version: state.version, task });
@@ -125,15 +135,9 @@ async fn ask_all(control: &Control, task: Task) -> Result<Coordination> {
         Task::Sync => SYNC_TIMEOUT,
     };
     let ask_node = async |node: NodeId| {
-        let mut unreachable = control.group.unreachable();
-        // A new member counts as unreachable until its first answer.
-        let is_down = async {
-            sleep(RETRY_PAUSE).await;
-            drop(unreachable.wait_for(|nodes| nodes.contains(&node)).await);
-        };
         tokio::select! {
             reply = ask(&control.group, node, &request, timeout) => reply.ok(),
-            () = is_down => None,
+            () = until_sick(control, node) => None,
         }
     };
     let answers = join_all(state.members.keys().copied().map(ask_node).collect::<Vec<_>>()).await;
@@ -147,24 +151,50 @@ async fn ask_all(control: &Control, task: Task) -> Result<Coordination> {
     Ok(all)
 }
 
-/// Ends the relocations that nobody drives: this node's own after a restart, and as the config leader those of a node that
-/// is down. Runs as long as the config group.
+async fn until_state(control: &Control, holds: impl Fn(&ClusterState) -> bool) {
+    drop(control.group.state().wait_for(|state| holds(state)).await);
+}
+
+/// Ends the relocations that nobody drives: this node's own after a restart, and those of a sick node. Runs as long as the config group.
 pub(crate) async fn end_abandoned(control: Arc<Control>) {
     let mut states = control.group.state();
     while states.wait_for(|state| state.databases.relocation.is_some()).await.is_ok() {
-        sleep(RETRY_PAUSE).await;
-        let _driving = control.relocating.lock().await;
         let state = states.borrow().clone();
         let Some(relocation) = &state.databases.relocation else { continue };
-        let is_gone = !state.members.contains_key(&relocation.coordinator)
-            || control.group.unreachable().borrow().contains(&relocation.coordinator);
-        if relocation.coordinator == control.me || is_gone && control.group.leader() == Some(control.me) {
-            match (Coordinator { control: &control, id: state.databases.closed_at }).sweep_and_open().await {
+        let id = state.databases.closed_at;
+        let has_ended =
+            |state: &ClusterState| state.databases.closed_at != id || state.databases.relocation.is_none();
+        tokio::select! {
+            () = until_state(&control, has_ended) => continue,
+            () = until_responsible(&control, relocation.coordinator) => {}
+        }
+        let _driving = control.relocating.lock().await;
+        while !has_ended(&states.borrow()) {
+            match (Coordinator { control: &control, id }).sweep_and_open().await {
                 Ok(()) => {
                     tracing::warn!("an interrupted change of mode has ended. 'database list' shows the modes")
                 }
-                Err(why) => tracing::debug!("cannot end an interrupted change of mode yet: {why}"),
+                Err(why) => {
+                    tracing::debug!("cannot end an interrupted change of mode yet: {why}");
+                    sleep(RETRY_PAUSE).await;
+                }
             }
         }
+    }
+}
+
+/// Completes when this node should end a relocation. The config leader does that for a sick coordinator. The other voters join in
+/// later, because the leader may be that node.
+async fn until_responsible(control: &Control, coordinator: NodeId) {
+    if coordinator == control.me {
+        return sleep(RETRY_PAUSE).await;
+    }
+    while !control.group.voters().contains(&control.me) {
+        sleep(RETRY_PAUSE).await;
+    }
+    until_sick(control, coordinator).await;
+    let noticed = Instant::now();
+    while control.group.leader() != Some(control.me) && noticed.elapsed() < TROUBLE_PATIENCE {
+        until_sick(control, coordinator).await;
     }
 }

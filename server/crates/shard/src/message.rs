@@ -675,6 +675,12 @@ mod tests {
 
     const PROBE: Probe = Probe { attach: 9, stamp_ns: 1 << 40, copies: 3 };
 
+    fn surplus_in(databases: &[Database]) -> Box<Surplus> {
+        let mut keys = KeySet::default();
+        databases.iter().for_each(|database| _ = keys.insert(*database, b"key"));
+        Box::new(Surplus { fork: Position { epoch: Epoch(4), seq: Seq(7) }, keys })
+    }
+
     fn samples() -> Vec<ToReplica> {
         let slot = SlotId::new(16_383).unwrap();
         let position = Position { epoch: Epoch(4), seq: Seq(u64::MAX - 1) };
@@ -735,6 +741,13 @@ mod tests {
                 pressure: Pressure::Urgent,
             })),
             ToPrimary::Grant { count: 7 },
+            ToPrimary::Surplus { slot, attach: 2, surplus: None },
+            ToPrimary::Surplus { slot, attach: 2, surplus: Some(surplus_in(&[])) },
+            ToPrimary::Surplus {
+                slot,
+                attach: 2,
+                surplus: Some(surplus_in(&[Database::MAIN, Database::RESERVED])),
+            },
             ToPrimary::Loading { slot, attach: 2, is_loading: true },
             ToPrimary::Flushed { scope: FlushScope::Upcoming, hold_ms: 1000 },
             ToPrimary::Flushed { scope: FlushScope::All, hold_ms: 10_000 },

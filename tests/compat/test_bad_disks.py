@@ -13,6 +13,7 @@ import harness
 import healing
 from harness import eventually
 from healing import assert_healed, await_primaries, await_problem, dataset, form, prepare, write
+from moments import Program
 from ports import Client, ask, info, multi, primary_port, tags_at
 
 pytestmark = pytest.mark.usefixtures("remove_nodes")
@@ -255,3 +256,26 @@ def test_a_member_that_gets_maps_late_loses_its_slots_and_stays_up(stallable, pa
         data = write(leader, {key: "written"} | dataset("meanwhile"))
         await_problem(leader, late, "disk-stalled")
     assert_healed(stallable, data)
+
+
+@pytest.mark.parametrize(
+    ("coordinator", "victim", "prefix"),
+    [
+        pytest.param(1, 1, "", id="the coordinator"),
+        pytest.param(0, 0, "", id="the coordinator and config leader", marks=pytest.mark.long),
+        pytest.param(1, 2, "log-", id="the logs of another node", marks=pytest.mark.long),
+    ],
+)
+def test_a_change_of_mode_ends_while_the_syncs_of_one_node_stall(stallable, tmp_path, coordinator, victim, prefix):
+    coordinator, victim = stallable[coordinator], stallable[victim]
+    observer = next(node for node in stallable if node not in (coordinator, victim))
+    data = write(observer, dataset("first"))
+    # The pause keeps the copy from ending before the fault.
+    assert ask(observer.proxy_port, "CLIENT", "PAUSE", 60_000, "WRITE") == "OK"
+    with Program(tmp_path, coordinator, "database", "unshard", 0):
+        eventually("the change begins", lambda: "changing the mode" in healing.log(coordinator))
+        with stalled(victim, prefix):
+            assert ask(observer.proxy_port, "CLIENT", "UNPAUSE") == "OK"
+            data |= write(observer, dataset("second"))
+    assert_healed(stallable, data)
+    assert ask(observer.proxy_port, "DBSIZE") == len(data)

@@ -104,8 +104,9 @@ def test_mixed_nodes_move_slots_and_catch_up_and_modes_change_after_the_last_upg
     with Ledger([node.proxy_port for node in cluster.nodes], (database,)) as ledger:
         newest = cluster.add(lease_ms=harness.SHORT_LEASE_MS, proxy=True)
         cluster.admin("rebalance", "--wait")
-        for change in (["mode", "standalone"], ["database", "unshard", database]):
-            assert "upgrade" in refusal(newest, *change).lower()
+        if newest_protocol(first) < 7:
+            for change in (["mode", "standalone"], ["database", "unshard", database]):
+                assert "upgrade" in refusal(newest, *change).lower()
         for node, build in [(newest, CURRENT), (first, BEFORE), (first, CURRENT), (second, CURRENT), (third, CURRENT)]:
             node.kill()
             ledger.await_writes()

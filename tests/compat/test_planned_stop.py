@@ -1,0 +1,104 @@
+"""A node that stops, or is removed, answers the requests that it has let run, and then closes the connection."""
+
+import signal
+import socket
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, suppress
+
+import pytest
+
+import harness
+import peer_relay
+from deployment import primary_of
+from harness import eventually
+from ports import Client, ask, info
+
+pytestmark = pytest.mark.usefixtures("stop_servers")
+CUT_OFF = "do not read their replies"
+
+
+def replies_until_closed(client):
+    replies = []
+    with suppress(ConnectionError):
+        while True:
+            replies.append(client.reply())
+    return replies
+
+
+def begin_stop(node):
+    """Returns once the node takes no new clients."""
+
+    def is_closed():
+        with socket.socket() as probe:
+            return probe.connect_ex((harness.HOST, node.port)) != 0
+
+    node.child.send_signal(signal.SIGTERM)
+    eventually("the port closes", is_closed)
+
+
+@pytest.mark.parametrize("end", ["stop", "removal"])
+def test_a_job_whose_reply_is_on_its_way_reaches_its_worker(tmp_path, end):
+    with ExitStack() as stack:
+        cluster = harness.Cluster(tmp_path, shards=3)
+        cluster.form(peer_relay.add_relays(stack, [cluster.new_node() for _ in range(3)]), "--standalone")
+        leaving, primary = cluster.add(), primary_of(cluster)
+        cluster.settled()
+        worker, blocked, idle = (stack.enter_context(Client(leaving.port)) for _ in range(3))
+        blocked.send(["BRPOP", "other jobs", 0])
+        eventually("a worker blocks", lambda: info(leaving, "clients")["blocked_clients"] == "1")
+        assert worker.call("LPUSH", "jobs", "first", "second") == 2
+
+        links = peer_relay.links(peer_relay.PROXY, leaving, primary)
+        with peer_relay.held([link.responses for link in links]):
+            worker.send(["BRPOP", "jobs", 0])
+            eventually("the job is taken", lambda: ask(primary.port, "LLEN", "jobs") == 1)
+            if end == "stop":
+                begin_stop(leaving)
+            else:
+                ask(primary.port, "CAROUSEL", "REMOVENODE", leaving.address)
+            assert replies_until_closed(blocked) == replies_until_closed(idle) == []
+            worker.send(["BRPOP", "jobs", 0])
+        assert replies_until_closed(worker) == [["jobs", "first"]]
+        assert ask(primary.port, "LRANGE", "jobs", 0, -1) == ["second"]
+        leaving.stop()
+        assert CUT_OFF not in leaving.log_path.read_text()
+
+
+@pytest.mark.parametrize("appendonly", [True, False], ids=["with a log", "with a checkpoint"])
+def test_a_client_that_keeps_sending_gets_the_reply_to_each_write(tmp_path, appendonly):
+    node = harness.carousel(tmp_path, appendonly=appendonly, settings=["--save", "3600 1"]).start()
+    batch = [["INCR", "count"], ["ECHO", "x" * 2_000]] * 50
+
+    def send(client):
+        with suppress(ConnectionError):
+            for _ in range(400):
+                client.send(*batch)
+
+    with Client(node.port) as client, ThreadPoolExecutor() as pool:
+        pool.submit(send, client)
+        eventually("replies wait for the client", lambda: int(ask(node.port, "GET", "count") or 0) > 200)
+        begin_stop(node)
+        counts = [reply for reply in replies_until_closed(client) if isinstance(reply, int)]
+    node.stop()
+    assert counts == list(range(1, int(ask(node.start().port, "GET", "count")) + 1))
+
+
+def test_a_client_that_does_not_read_delays_the_stop_but_does_not_prevent_it(tmp_path):
+    node = harness.carousel(tmp_path).start()
+    with Client(node.port) as client:
+        client.call("SETRANGE", "long", 1 << 20, "x")
+        client.send(*[["GET", "long"]] * 100)
+        assert client.has_input(20)
+        node.stop()
+    assert CUT_OFF in node.log_path.read_text()
+
+
+def test_shutdown_waits_neither_for_its_own_client_nor_for_those_that_only_wait(tmp_path):
+    node = harness.carousel(tmp_path).start()
+    with Client(node.port) as subscriber, Client(node.port) as waiter, Client(node.port) as operator:
+        subscriber.call("SUBSCRIBE", "news")
+        waiter.send(["WAIT", 1, 0])
+        operator.send(["SET", "key", 1], ["SHUTDOWN"])
+        assert replies_until_closed(operator) == ["OK"]
+        assert node.child.wait(timeout=30) == 0
+    assert CUT_OFF not in node.log_path.read_text()

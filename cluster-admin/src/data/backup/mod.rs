@@ -5,4 +5,4 @@ pub mod export;
 pub mod manifest;
 pub mod partial;
 pub mod snapshot;
-mod spool;
+pub mod spool;

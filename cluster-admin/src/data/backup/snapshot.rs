@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use carousel_client::changes::FeedError;
-use carousel_commands::{KeyRole, SlotKeys, Tables, key_role, revision_of};
+use carousel_commands::{KeyRole, SlotKeys, Tables, backup_subject, key_role, revision_of};
 use carousel_protocol::SlotId;
 use carousel_store::rdb::file::FileWriter;
 use carousel_store::{KeyHasher, Value, rdb};
@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 use super::manifest::{Contents, REVISION_FIELD};
 use super::partial::Partial;
-use super::spool::{PARTITION_BYTES, Spool};
+use super::spool::{PARTITION_BYTES, Placement, Spool};
 use crate::connect::ask::Target;
 use crate::data::capture::{Capture, Collected, Moment, Purpose};
 use crate::data::flavour::Abilities;
@@ -184,7 +184,6 @@ impl Snapshot {
 /// Turns effects into keys, a part of a slot at a time.
 pub struct Replayer<'a> {
     slots: &'a Collected,
-    spool: Spool,
     tables: Tables,
 }
 
@@ -192,7 +191,7 @@ impl<'a> Replayer<'a> {
     /// The effects of each slot must begin with an empty slot.
     pub fn new(slots: &'a Collected) -> Self {
         let tables = Tables::for_copies(KeyHasher::new(RandomState::new().hash_one(0)));
-        Self { slots, spool: Spool::new(slots.directory(), PARTITION_BYTES), tables }
+        Self { slots, tables }
     }
 
     /// Calls `visit` with tables that have some of the slot's keys, until it has had each key once.
@@ -200,10 +199,10 @@ impl<'a> Replayer<'a> {
     /// # Errors
     /// That of `visit`, or the disk fails.
     pub fn replay(&mut self, slot: SlotId, mut visit: impl FnMut(&Tables) -> Result<()>) -> Result<()> {
-        self.spool.clear();
-        self.slots.blocks(slot).try_for_each(|block| self.spool.push(block?))?;
-        for partition in self.spool.split()? {
-            self.spool.replay(&partition, |database, effect| self.tables.apply(slot, database, &effect))?;
+        let placement = Placement::new(&[self.slots], slot, PARTITION_BYTES, backup_subject)?;
+        let spool = Spool::split(self.slots, slot, &placement)?;
+        for partition in 0..placement.count() {
+            spool.replay(partition, |database, effect| self.tables.apply(slot, database, &effect))?;
             visit(&self.tables)?;
             drop(self.tables.replace(slot, SlotKeys::new()));
             while carousel_store::sweep(usize::MAX) {}

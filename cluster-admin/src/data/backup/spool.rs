@@ -1,17 +1,20 @@
 //! The effects that make one slot, replayed in partitions that fit in memory.
 //!
 //! A slot arrives as effects, and a later one may change or rename any key that came before. So no key is final until the
-//! last one. A small slot waits in memory. A big one waits in a temporary file, and is then split by key.
+//! last one. A small slot is one partition in memory. A big one is split by key into a temporary file.
 
 use std::collections::HashSet;
 use std::fs::File;
 use std::hash::{BuildHasher as _, RandomState};
+use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use anyhow::{Context as _, Result};
-use carousel_commands::{Effect, EffectIter, EffectsBuf, backup_subject};
-use carousel_protocol::Database;
+use carousel_commands::{Effect, EffectIter, EffectsBuf};
+use carousel_protocol::{Database, SlotId};
+
+use crate::data::capture::Collected;
 
 /// Bytes of effects in a partition. Their keys take up to eight times as much memory.
 pub const PARTITION_BYTES: usize = 8 << 20;
@@ -24,100 +27,116 @@ enum Block {
     File { offset: u64, len: usize },
 }
 
-/// Some keys of a slot, with all the effects on them in order.
-pub struct Partition(Vec<Block>);
+/// Gives the name that decides an entry's partition, or `None` to leave the entry out of a slot that is split.
+pub type Subject = fn(Database, &[u8]) -> Option<&[u8]>;
 
-/// See the module.
+/// Assigns the keys of a slot to partitions.
+pub struct Placement {
+    count: usize,
+    block_bytes: usize,
+    subject: Subject,
+    hasher: RandomState,
+    /// A rename joins the histories of two names, so the keys with these hashes share the first partition.
+    renamed: HashSet<u64>,
+}
+
+impl Placement {
+    /// A placement that suits all these copies of the slot. Their partitions of one number have about `partition_bytes` together.
+    ///
+    /// # Errors
+    /// A temporary file fails, or the effects are malformed.
+    pub fn new(
+        copies: &[&Collected],
+        slot: SlotId,
+        partition_bytes: usize,
+        subject: Subject,
+    ) -> Result<Self> {
+        let bytes: usize = copies.iter().map(|copy| copy.len_bytes(slot)).sum();
+        let count = bytes.div_ceil(partition_bytes).max(1);
+        let hasher = RandomState::new();
+        let mut renamed = HashSet::new();
+        if count > 1 {
+            for block in copies.iter().flat_map(|copy| copy.blocks(slot)) {
+                for effect in EffectIter::new(&block?) {
+                    if let (_, Effect::Rename { key, to, .. }) = effect.context(MALFORMED)? {
+                        renamed.extend([key, to].map(|name| hasher.hash_one(name)));
+                    }
+                }
+            }
+        }
+        Ok(Self {
+            count,
+            block_bytes: (partition_bytes / count).max(BLOCK_BYTES_MIN),
+            subject,
+            hasher,
+            renamed,
+        })
+    }
+
+    /// The number of partitions.
+    pub fn count(&self) -> usize {
+        self.count
+    }
+
+    fn partitions_of(&self, database: Database, effect: &Effect<'_>) -> Range<usize> {
+        let Some(name) = effect.key() else { return 0..self.count };
+        let Some(key) = (self.subject)(database, name) else { return 0..0 };
+        let hash = self.hasher.hash_one(key);
+        let place = if self.renamed.contains(&hash) { 0 } else { (hash % self.count as u64) as usize };
+        place..place + 1
+    }
+}
+
+/// A slot in partitions. Each has some of the keys, with all the effects on them in order.
 pub struct Spool {
     directory: PathBuf,
-    partition_bytes: usize,
-    blocks: Vec<Block>,
-    bytes: usize,
+    partitions: Vec<Vec<Block>>,
     /// Has no name, so it disappears with the process.
     file: Option<File>,
     file_bytes: u64,
 }
 
 impl Spool {
-    /// An empty spool, which keeps what exceeds `partition_bytes` in `directory`.
-    pub fn new(directory: &Path, partition_bytes: usize) -> Self {
-        let directory = directory.to_owned();
-        Self { directory, partition_bytes, blocks: Vec::new(), bytes: 0, file: None, file_bytes: 0 }
-    }
-
-    /// Forgets everything.
-    pub fn clear(&mut self) {
-        self.blocks.clear();
-        (self.bytes, self.file, self.file_bytes) = (0, None, 0);
-    }
-
-    /// Appends encoded effects.
+    /// Copies the effects of one slot.
     ///
     /// # Errors
-    /// The temporary file cannot be written.
-    pub fn push(&mut self, effects: Vec<u8>) -> Result<()> {
-        self.bytes += effects.len();
-        let block =
-            if self.bytes <= self.partition_bytes { Block::Memory(effects) } else { self.write(&effects)? };
-        self.blocks.push(block);
-        Ok(())
-    }
-
-    /// Takes the effects, split so that all which concern one key are in one partition.
-    ///
-    /// # Errors
-    /// The temporary file fails, or the effects are malformed.
-    pub fn split(&mut self) -> Result<Vec<Partition>> {
-        let whole = Partition(std::mem::take(&mut self.blocks));
-        let count = self.bytes.div_ceil(self.partition_bytes);
-        if count <= 1 {
-            return Ok(vec![whole]);
+    /// A temporary file fails, or the effects are malformed.
+    pub fn split(slots: &Collected, slot: SlotId, placement: &Placement) -> Result<Self> {
+        let directory = slots.directory().to_owned();
+        let mut spool = Self { directory, partitions: Vec::new(), file: None, file_bytes: 0 };
+        if placement.count == 1 {
+            spool
+                .partitions
+                .push(slots.blocks(slot).map(|block| block.map(Block::Memory)).collect::<Result<_>>()?);
+            return Ok(spool);
         }
-        let hasher = RandomState::new();
-        // A rename joins the histories of two names, so all renamed keys share the first partition.
-        let mut renamed = HashSet::new();
-        self.replay(&whole, |_, effect| {
-            if let Effect::Rename { key, to, .. } = effect {
-                renamed.extend([key, to].map(|name| hasher.hash_one(name)));
-            }
-        })?;
-        let block_bytes = (self.partition_bytes / count).max(BLOCK_BYTES_MIN);
-        let mut partitions: Vec<_> = (0..count).map(|_| (EffectsBuf::default(), Vec::new())).collect();
-        let mut buffer = Vec::new();
-        for block in &whole.0 {
-            for effect in EffectIter::new(self.read(block, &mut buffer)?) {
+        let mut partitions: Vec<_> =
+            (0..placement.count).map(|_| (EffectsBuf::default(), Vec::new())).collect();
+        for block in slots.blocks(slot) {
+            for effect in EffectIter::new(&block?) {
                 let (database, effect) = effect.context(MALFORMED)?;
-                let places = match effect.key().map(|name| backup_subject(database, name)) {
-                    None => 0..count,
-                    Some(None) => continue,
-                    Some(Some(key)) => {
-                        let hash = hasher.hash_one(key);
-                        let place = if renamed.contains(&hash) { 0 } else { (hash % count as u64) as usize };
-                        place..place + 1
-                    }
-                };
-                for (open, blocks) in &mut partitions[places] {
+                for (open, blocks) in &mut partitions[placement.partitions_of(database, &effect)] {
                     open.push(database, &effect);
-                    if open.len_bytes() >= block_bytes {
-                        blocks.push(self.write(&open.take())?);
+                    if open.len_bytes() >= placement.block_bytes {
+                        blocks.push(spool.write(&open.take())?);
                     }
                 }
             }
         }
-        let close = |(mut open, mut blocks): (EffectsBuf, Vec<Block>)| {
-            blocks.push(self.write(&open.take())?);
-            Ok(Partition(blocks))
-        };
-        partitions.into_iter().map(close).collect()
+        for (mut open, mut blocks) in partitions {
+            blocks.push(spool.write(&open.take())?);
+            spool.partitions.push(blocks);
+        }
+        Ok(spool)
     }
 
     /// Calls `visit` with each effect of a partition, in order.
     ///
     /// # Errors
     /// As [`Self::split`].
-    pub fn replay(&self, partition: &Partition, mut visit: impl FnMut(Database, Effect<'_>)) -> Result<()> {
+    pub fn replay(&self, partition: usize, mut visit: impl FnMut(Database, Effect<'_>)) -> Result<()> {
         let mut buffer = Vec::new();
-        for block in &partition.0 {
+        for block in &self.partitions[partition] {
             for effect in EffectIter::new(self.read(block, &mut buffer)?) {
                 let (database, effect) = effect.context(MALFORMED)?;
                 visit(database, effect);
@@ -159,18 +178,19 @@ const MALFORMED: &str = "the node sent data that this version does not understan
 mod tests {
     use std::collections::BTreeMap;
 
-    use carousel_commands::Tables;
-    use carousel_protocol::SlotId;
+    use carousel_commands::{Tables, backup_subject};
     use carousel_store::KeyHasher;
 
     use super::*;
+    use crate::data::capture::Sink as _;
 
     type Keys = BTreeMap<(u16, Vec<u8>), Vec<u8>>;
 
     /// The keys that a long, fixed history of writes leaves, and the number of partitions.
     fn keys_after_history(partition_bytes: usize) -> (Keys, usize) {
         let directory = tempfile::tempdir().unwrap();
-        let mut spool = Spool::new(directory.path(), partition_bytes);
+        let mut slots = Collected::new(directory.path());
+        let slot = SlotId::new(0).unwrap();
         let databases = [Database::MAIN, Database::new(3).unwrap()];
         for i in 0..6000_usize {
             let (key, to) = (format!("k{}", i * 7 % 1500), format!("k{}", i * 11 % 1500));
@@ -183,11 +203,12 @@ mod tests {
                 1 => effects.push(database, &Effect::Rename { key, database: databases[i % 3 % 2], to }),
                 _ => {}
             }
-            spool.push(effects.take()).unwrap();
+            slots.push(slot, &effects.take()).unwrap();
         }
-        let (slot, mut keys) = (SlotId::new(0).unwrap(), BTreeMap::new());
-        let partitions = spool.split().unwrap();
-        for partition in &partitions {
+        let mut keys = BTreeMap::new();
+        let placement = Placement::new(&[&slots], slot, partition_bytes, backup_subject).unwrap();
+        let spool = Spool::split(&slots, slot, &placement).unwrap();
+        for partition in 0..placement.count() {
             let mut tables = Tables::for_copies(KeyHasher::new(1));
             spool.replay(partition, |database, effect| tables.apply(slot, database, &effect)).unwrap();
             for (database, table) in tables.tables_of(slot) {
@@ -198,7 +219,7 @@ mod tests {
             }
         }
         assert_eq!(directory.path().read_dir().unwrap().count(), 0, "the file has no name");
-        (keys, partitions.len())
+        (keys, placement.count())
     }
 
     #[test]

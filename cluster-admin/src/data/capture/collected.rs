@@ -50,7 +50,32 @@ impl Collected {
         self.slots[slot.index()].is_reset
     }
 
-    /// The slot's effects, in blocks.
+    /// The size of the slot's effects.
+    pub fn len_bytes(&self, slot: SlotId) -> usize {
+        let Slot { blocks, last, .. } = &self.slots[slot.index()];
+        blocks.iter().map(|(_, len)| len).sum::<usize>() + last.len()
+    }
+
+    /// Forgets the slot's changes, and frees a big slot's disk space if the file system can.
+    pub fn discard(&mut self, slot: SlotId) {
+        let old = std::mem::take(&mut self.slots[slot.index()]);
+        self.memory_bytes -= old.last.len();
+        #[cfg(target_os = "linux")]
+        if let Some(file) = &self.file {
+            use rustix::fs::{FallocateFlags, fallocate};
+            // Each hole may wait for the disk, which the short blocks of small slots are not worth.
+            for (offset, len) in old.blocks.into_iter().filter(|(_, len)| *len >= SLOT_BYTES_MAX / 4) {
+                _ = fallocate(
+                    file,
+                    FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE,
+                    offset,
+                    len as u64,
+                );
+            }
+        }
+    }
+
+    /// The slot's effects, in blocks. The effects of one [`Sink::push`] are in one block.
     pub fn blocks(&self, slot: SlotId) -> impl Iterator<Item = Result<Vec<u8>>> {
         self.blocks_from(slot, 0)
     }
@@ -88,9 +113,8 @@ impl Collected {
 
 impl Sink for Collected {
     fn reset(&mut self, slot: SlotId) -> Result<()> {
-        let old =
-            std::mem::replace(&mut self.slots[slot.index()], Slot { is_reset: true, ..Slot::default() });
-        self.memory_bytes -= old.last.len();
+        self.discard(slot);
+        self.slots[slot.index()].is_reset = true;
         Ok(())
     }
 

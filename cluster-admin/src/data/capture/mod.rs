@@ -6,6 +6,7 @@
 
 mod collected;
 mod moment;
+mod read;
 mod walk;
 
 use std::collections::VecDeque;
@@ -25,9 +26,12 @@ use tokio::time::Instant;
 pub use self::collected::Collected;
 use self::moment::Cutter;
 pub use self::moment::{Definitions, Moment};
+use self::read::SlotRead;
+pub use self::read::read_slots;
 use self::walk::{Step, Walker, spread_order};
 use crate::connect::ask::Target;
 use crate::data::stall::{REPORT_AFTER, Stall};
+use crate::say;
 
 /// The time between two moments of an archive, standby or bridge.
 pub const INTERVAL: Duration = Duration::from_secs(1);
@@ -40,6 +44,9 @@ const ATTEMPTS_MAX: u8 = 10;
 /// A cut is given up when no slot has reached it for this long.
 const CUT_PATIENCE: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+const GAP: &str = "keys are copied again, because the source's feed has a gap: this command has fallen behind by more \
+                   than feed-backlog, or nodes have restarted or failed over";
 
 /// Takes the changes that lead from one moment to the next.
 pub trait Sink {
@@ -73,8 +80,12 @@ pub enum Purpose {
 enum Slot {
     /// It must be walked.
     Stale,
-    /// With the records that have arrived since its last request. `None` after a gap.
-    Walking(Option<Vec<Entry>>),
+    Walking {
+        /// The records that have arrived, and are later than its last step.
+        arrived: Vec<Entry>,
+        /// When the feed last had a gap. A step that is requested later includes the missing records.
+        gap_at: Option<Instant>,
+    },
     /// It has everything up to this position, and takes later records.
     Following(Position),
 }
@@ -98,7 +109,11 @@ pub struct Capture {
     stale: VecDeque<SlotId>,
     /// By slot, the walks since the last moment.
     attempts: Vec<u8>,
-    walks: FuturesUnordered<LocalBoxFuture<'static, (SlotId, Result<Option<Step>>)>>,
+    walks: FuturesUnordered<LocalBoxFuture<'static, (SlotRead, Result<Option<Step>>)>>,
+    /// A slot that followed the feed has had a gap since the last moment.
+    has_gap: bool,
+    /// What has failed in [`Self::read_during`].
+    failure: Option<anyhow::Error>,
     /// The source's id and the positions of the last moment, which the next one must continue.
     pub held: Option<(String, Positions)>,
     /// How often a slot had to be walked again.
@@ -140,6 +155,8 @@ impl Capture {
             stale,
             attempts,
             walks: FuturesUnordered::new(),
+            has_gap: false,
+            failure: None,
             held,
             restarts: 0,
         })
@@ -186,7 +203,7 @@ impl Capture {
         self.walks.clear();
         self.slots
             .iter_mut()
-            .filter(|slot| matches!(slot, Slot::Walking(_)))
+            .filter(|slot| matches!(slot, Slot::Walking { .. }))
             .for_each(|slot| *slot = Slot::Following(Position::default()));
         spread_order().for_each(|slot| self.make_stale(slot));
     }
@@ -207,6 +224,23 @@ impl Capture {
         }
     }
 
+    /// Gives `sink` the first changes of the next moment while `work` runs, so that the nodes' backlogs do not overflow.
+    /// A failure does not interrupt `work`: [`Self::next_moment`] returns it.
+    pub async fn read_during<T>(&mut self, sink: &mut dyn Sink, work: impl Future<Output = T>) -> T {
+        let mut work = std::pin::pin!(work);
+        self.set_limit(None);
+        while self.failure.is_none()
+            && let Some(feed) = &mut self.feed
+        {
+            let stepped = tokio::select! {
+                done = &mut work => return done,
+                stepped = feed.step() => stepped,
+            };
+            self.failure = stepped.map_err(Into::into).and_then(|()| self.take_events(sink)).err();
+        }
+        work.await
+    }
+
     /// Gives `sink` the changes up to a moment after `earliest`, and returns that. `show` gets the number of slots that
     /// follow, and the bytes of all walks.
     ///
@@ -218,14 +252,21 @@ impl Capture {
         earliest: Instant,
         mut show: impl FnMut(u64, u64),
     ) -> Result<Moment> {
+        if let Some(failure) = self.failure.take() {
+            return Err(failure);
+        }
         let (mut cutting, mut trouble) = (Cutting::Due(earliest), Trouble::new(self.purpose, earliest));
         self.set_limit(None);
         // Slots that only take records continue the last moment. One that is walked may not.
         let mut has_walked = false;
+        let mut reports_gap = matches!(self.purpose, Purpose::Standby | Purpose::Bridge);
         loop {
             self.take_events(sink)?;
             if !self.stale.is_empty() && !std::mem::replace(&mut has_walked, true) {
                 self.check().await?;
+            }
+            if self.has_gap && std::mem::take(&mut reports_gap) {
+                say(GAP);
             }
             self.start_walks(sink)?;
             if !self.walks.is_empty() && !matches!(cutting, Cutting::Due(_)) {
@@ -263,8 +304,8 @@ impl Capture {
             };
             tokio::select! {
                 Some(stepped) = OptionFuture::from(self.feed.as_mut().map(Feed::step)) => stepped?,
-                Some((slot, step)) = self.walks.next() => {
-                    self.take_step(sink, slot, step, &mut trouble)?;
+                Some((read, step)) = self.walks.next() => {
+                    self.take_step(sink, read, step, &mut trouble)?;
                     show((self.slots.len() - self.stale.len() - self.walks.len()) as u64, self.walker.bytes.get());
                 }
                 Some(moment) = OptionFuture::from(asking) => cutting = self.take_cut(moment, &mut trouble)?,
@@ -275,6 +316,7 @@ impl Capture {
         let Cutting::Reaching(moment, ..) = cutting else { unreachable!("the loop ends at a cut") };
         trouble.end();
         self.attempts.fill(0);
+        self.has_gap = false;
         self.held = Some((moment.source.clone(), moment.positions.clone()));
         Ok(moment)
     }
@@ -325,7 +367,7 @@ impl Capture {
         let is_beyond = |(slot, at): &(SlotId, Position)| matches!(self.slots[slot.index()], Slot::Following(has) if has != *at);
         let beyond: Vec<_> =
             moment.positions.iter().take_while(|_| limit == Limit::Reached).filter(is_beyond).collect();
-        beyond.iter().for_each(|(slot, _)| self.make_stale(*slot));
+        beyond.iter().for_each(|(slot, _)| self.take_gap(*slot));
         if beyond.is_empty() { limit } else { Limit::Missed }
     }
 
@@ -333,7 +375,7 @@ impl Capture {
         while let Some(event) = self.feed.as_mut().and_then(|feed| feed.sequencer.pop()) {
             match event {
                 Event::Record(entry) => self.take_record(sink, entry)?,
-                Event::Gap(slot, _) => self.make_stale(slot),
+                Event::Gap(slot, _) => self.take_gap(slot),
             }
         }
         Ok(())
@@ -341,22 +383,30 @@ impl Capture {
 
     fn take_record(&mut self, sink: &mut dyn Sink, entry: Entry) -> Result<()> {
         match &mut self.slots[entry.slot.index()] {
-            Slot::Stale | Slot::Walking(None) => {}
-            Slot::Walking(Some(arrived)) => arrived.push(entry),
+            Slot::Stale => {}
+            Slot::Walking { arrived, .. } => arrived.push(entry),
             Slot::Following(has) if entry.position <= *has => {}
             Slot::Following(has) if entry.previous() == *has => {
                 *has = entry.position;
                 sink.push(entry.slot, &entry.payload)?;
             }
-            Slot::Following(_) => self.make_stale(entry.slot),
+            Slot::Following(_) => self.take_gap(entry.slot),
         }
         Ok(())
+    }
+
+    fn take_gap(&mut self, slot: SlotId) {
+        self.has_gap |= matches!(self.slots[slot.index()], Slot::Following(_));
+        self.make_stale(slot);
     }
 
     fn make_stale(&mut self, slot: SlotId) {
         match &mut self.slots[slot.index()] {
             Slot::Stale => {}
-            Slot::Walking(arrived) => *arrived = None,
+            Slot::Walking { arrived, gap_at } => {
+                arrived.clear();
+                *gap_at = Some(Instant::now());
+            }
             following => {
                 *following = Slot::Stale;
                 self.stale.push_back(slot);
@@ -379,22 +429,23 @@ impl Capture {
                 );
             }
             sink.reset(slot)?;
-            self.request_step(slot, 0);
+            self.slots[slot.index()] = Slot::Walking { arrived: Vec::new(), gap_at: None };
+            self.await_step(SlotRead::new(&self.walker, slot));
         }
         Ok(())
     }
 
-    /// The step's position will be at least that of every record that has arrived.
-    fn request_step(&mut self, slot: SlotId, cursor: i64) {
-        self.slots[slot.index()] = Slot::Walking(Some(Vec::new()));
-        let walker = self.walker.clone();
-        self.walks.push(async move { (slot, walker.step(slot, cursor).await) }.boxed_local());
+    fn await_step(&mut self, mut read: SlotRead) {
+        self.walks.push(Box::pin(async move {
+            let step = read.next().await;
+            (read, step)
+        }));
     }
 
     fn take_step(
         &mut self,
         sink: &mut dyn Sink,
-        slot: SlotId,
+        read: SlotRead,
         step: Result<Option<Step>>,
         trouble: &mut Trouble,
     ) -> Result<()> {
@@ -408,20 +459,23 @@ impl Capture {
             Err(error) => trouble.note(format!("{error:#}")).map(|()| None)?,
             Ok(step) => step,
         };
+        let slot = read.slot();
         let walked = std::mem::replace(&mut self.slots[slot.index()], Slot::Following(Position::default()));
-        let (Some(step), Slot::Walking(arrived)) = (step, walked) else {
+        let (Some(step), Slot::Walking { mut arrived, gap_at }) = (step, walked) else {
             self.make_stale(slot);
             return Ok(());
         };
         trouble.note_progress();
         step.parts.iter().try_for_each(|part| sink.push(slot, part))?;
-        match arrived {
-            _ if step.cursor != 0 => self.request_step(slot, step.cursor),
-            None => self.make_stale(slot),
-            Some(arrived) => {
-                self.slots[slot.index()] = Slot::Following(step.position);
-                arrived.into_iter().try_for_each(|entry| self.take_record(sink, entry))?;
-            }
+        if step.cursor != 0 {
+            arrived.retain(|entry| entry.position > step.position);
+            self.slots[slot.index()] = Slot::Walking { arrived, gap_at };
+            self.await_step(read);
+        } else if gap_at.is_some_and(|at| at >= step.requested) {
+            self.make_stale(slot);
+        } else {
+            self.slots[slot.index()] = Slot::Following(step.position);
+            arrived.into_iter().try_for_each(|entry| self.take_record(sink, entry))?;
         }
         Ok(())
     }

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use crate::connect::ask::Target;
 use crate::connect::code::Code;
 
-/// Slots that are read at a time: the least, one more for each such part of the round trip, and the most.
+/// Steps in flight: the least, one more for each such part of the round trip, and the most.
 const WIDTH_MIN: usize = 8;
 const ROUND_TRIP_PER_SLOT: Duration = Duration::from_micros(500);
 const WIDTH_MAX: usize = 200;
@@ -34,6 +34,14 @@ pub(super) struct Step {
     /// The slot's last record, if positions are asked for.
     pub(super) position: Position,
     pub(super) parts: Vec<Vec<u8>>,
+    /// The node has made the step after this time.
+    pub(super) requested: Instant,
+}
+
+impl Step {
+    pub(super) fn len_bytes(&self) -> usize {
+        self.parts.iter().map(Vec::len).sum()
+    }
 }
 
 /// See the module.
@@ -42,6 +50,11 @@ pub(super) struct Walker {
     wants_positions: bool,
     /// How many slots to read at a time.
     pub(super) width: usize,
+    /// How many steps all reads together may have in flight.
+    pub(super) steps_max: usize,
+    /// The number of reads under way.
+    pub(super) reads: Cell<usize>,
+    pub(super) round_trip: Duration,
     /// Bytes per second; 0 for no limit.
     rate: u64,
     /// When the bytes received so far are within the limit.
@@ -65,7 +78,7 @@ impl Walker {
             connection.request(&[b"PING"]).await?;
             round_trip = round_trip.min(began.elapsed());
         }
-        let more = if rate == 0 { round_trip.div_duration_f64(ROUND_TRIP_PER_SLOT) as usize } else { 0 };
+        let steps_max = WIDTH_MAX.min(WIDTH_MIN + round_trip.div_duration_f64(ROUND_TRIP_PER_SLOT) as usize);
         let retry = RetryOptions { deadline, attempt_timeout: ATTEMPT_TIMEOUT, ..RetryOptions::default() };
         let options = Options {
             connect: source.connect_options(),
@@ -74,14 +87,24 @@ impl Walker {
             ..Options::default()
         };
         let client = ClusterClient::connect(vec![source.node.clone()], options).await?;
-        let (width, due) = (WIDTH_MAX.min(WIDTH_MIN + more), Cell::new(Instant::now()));
-        Ok(Self { client, wants_positions, width, rate, due, bytes: Cell::new(0) })
+        Ok(Self {
+            client,
+            wants_positions,
+            width: if rate == 0 { steps_max } else { WIDTH_MIN },
+            steps_max,
+            reads: Cell::new(0),
+            round_trip,
+            rate,
+            due: Cell::new(Instant::now()),
+            bytes: Cell::new(0),
+        })
     }
 
     /// `None` if the node has dropped the read.
     pub(super) async fn step(&self, slot: SlotId, cursor: i64) -> Result<Option<Step>> {
         let (slot_text, cursor) = (slot.to_string(), cursor.to_string());
         let args = [b"CAROUSEL", &b"READSLOT"[..], slot_text.as_bytes(), cursor.as_bytes(), b"POSITION"];
+        let requested = Instant::now();
         let answer =
             self.client.run(Intent::Read, Some(slot), &args[..4 + usize::from(self.wants_positions)]).await;
         let (node, reply) = answer.map_err(explain).with_context(|| format!("cannot read slot {slot}"))?;
@@ -89,9 +112,9 @@ impl Walker {
             return Ok(None);
         }
         let step = self
-            .parse(reply)
+            .parse(reply, requested)
             .with_context(|| format!("{node} answers in a way that this version does not understand"))?;
-        self.pace(step.parts.iter().map(|part| part.len() as u64).sum()).await;
+        self.pace(step.len_bytes() as u64).await;
         Ok(Some(step))
     }
 
@@ -122,7 +145,7 @@ impl Walker {
         }
     }
 
-    fn parse(&self, reply: Reply) -> Option<Step> {
+    fn parse(&self, reply: Reply, requested: Instant) -> Option<Step> {
         let Reply::Array(items) = reply else { return None };
         let mut items = items.into_iter();
         let cursor = items.next()?.as_integer()?;
@@ -130,7 +153,7 @@ impl Walker {
             || if self.wants_positions { u64::try_from(items.next()?.as_integer()?).ok() } else { Some(0) };
         let position = Position { epoch: Epoch(number()?), seq: Seq(number()?) };
         let parts = items.map(|item| if let Reply::Bulk(part) = item { Some(part) } else { None });
-        Some(Step { cursor, position, parts: parts.collect::<Option<_>>()? })
+        Some(Step { cursor, position, parts: parts.collect::<Option<_>>()?, requested })
     }
 }
 

@@ -10,6 +10,8 @@
 //! its primary. The client then gets null, and starts that slot again. A cursor is valid once, so a request that is
 //! repeated after a lost reply gets null too, and cannot skip a part.
 //!
+//! The cursors of one read are consecutive, so a client can send several requests before the first reply.
+//!
 //! `CAROUSEL REVISION slot floor` raises the slot's revision, from which versions and fencing tokens are taken.
 
 #[cfg(test)]
@@ -42,6 +44,10 @@ const READS_MAX: usize = 256;
 const IDLE_NS: u64 = 10_000_000_000;
 /// Each byte of a reply extends that time, so that a long value can cross a link of 1 MB/s.
 const IDLE_NS_PER_BYTE: u64 = 1_000;
+/// Nodes whose cursors are not consecutive give lower ones, which is how a client tells them apart.
+const CURSOR_MIN: u64 = (1 << 62) + 1;
+/// The distance between the first cursors of two reads.
+const CURSORS_PER_READ: u64 = 1 << 32;
 /// Log space for a record of `REVISION`.
 const REVISION_LOG_BYTES: usize = 1024;
 
@@ -51,7 +57,7 @@ const KEYS_MOVE: &str = "ERR a database is changing its mode, so a backup withou
 #[derive(Default)]
 pub(crate) struct SlotReads {
     reads: Vec<SlotRead>,
-    cursors_given: u64,
+    reads_begun: u64,
 }
 
 impl SlotReads {
@@ -82,10 +88,11 @@ impl SlotReads {
         Some(reads.remove(at)).filter(|read| (read.term, read.seq) == (term, seq))
     }
 
-    /// A positive number that no other process is likely to use, because a client may carry it to another node.
-    fn new_cursor(&mut self, tables: &Tables) -> u64 {
-        self.cursors_given += 1;
-        tables.process_number().wrapping_add(self.cursors_given) % (1 << 62) + 1
+    /// Starts a range of cursors that no other process is likely to use, because a client may carry one to another node.
+    fn first_cursor(&mut self, tables: &Tables) -> u64 {
+        self.reads_begun += 1;
+        let offset = self.reads_begun.wrapping_mul(CURSORS_PER_READ);
+        CURSOR_MIN + tables.process_number().wrapping_add(offset) % (1 << 61)
     }
 
     /// Tells the slot's reads of its next record, which has these effects.
@@ -272,7 +279,11 @@ impl Shard {
             parts.extend(chunk.parts);
         }
         let is_complete = read.walk.is_done();
-        read.cursor = if is_complete { 0 } else { self.slot_reads.new_cursor(&self.tables) };
+        read.cursor = match read.cursor {
+            _ if is_complete => 0,
+            0 => self.slot_reads.first_cursor(&self.tables),
+            cursor => cursor + 1,
+        };
         reply.array(1 + 2 * usize::from(with_position) + parts.len());
         reply.integer(read.cursor as i64);
         if with_position {

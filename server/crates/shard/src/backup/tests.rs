@@ -123,6 +123,19 @@ fn a_cursor_is_valid_once() {
 }
 
 #[test]
+fn the_cursors_of_each_read_are_consecutive_and_one_that_is_early_changes_nothing() {
+    let mut shard = filled_shard();
+    let mut clients = [Client::begin(&mut shard), Client::begin(&mut shard)];
+    for step in 0..6 {
+        let client = &mut clients[step % 2];
+        let next = client.cursor + 1;
+        assert_eq!(ask(&mut shard, "READSLOT", next).unwrap().0, Reply::Null);
+        assert!(client.step(&mut shard));
+        assert!(client.cursor == next && next > 1 << 62);
+    }
+}
+
+#[test]
 fn a_read_does_not_outlast_its_primarys_term() {
     let mut shard = filled_shard();
     let index = shard.slots.index(slot());

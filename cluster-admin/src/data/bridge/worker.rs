@@ -73,7 +73,11 @@ pub fn spawn(
             Outlet::Replicas(stream) => Outlet::Replicas(stream),
             Outlet::Target(target) => Outlet::Target(Box::new(Writer::new(target)?)),
         };
-        Worker { directory, outlet, mirror: Mirror::new(rules)?, progress }.run(jobs)
+        if !directory.state().source.is_empty() {
+            say("keys are copied again, because the bridge has restarted");
+        }
+        let mirror = Mirror::new(rules, directory.path())?;
+        Worker { directory, outlet, mirror, progress }.run(jobs)
     };
     let (end, ended) = oneshot::channel();
     let thread = std::thread::Builder::new().name("mirror".to_owned()).spawn(move || end.send(work()));
@@ -126,6 +130,9 @@ impl Worker {
             self.mirror.fill(&changes, moment.definitions)?;
         } else {
             let before = self.mirror.definitions().clone();
+            if before.homes != moment.definitions.homes {
+                say("keys are copied again, because a database has changed its mode");
+            }
             match &mut self.outlet {
                 Outlet::Replicas(stream) => self.mirror.advance(&changes, moment.definitions, stream)?,
                 Outlet::Target(writer) => self.mirror.advance(&changes, moment.definitions, &mut **writer)?,

@@ -2,15 +2,24 @@
 //!
 //! Most effects become commands at once. A key whose effect has no cheap and exact command becomes *stale*: its further
 //! effects are skipped, and its value is sent when its slot has reached the moment. The mirror never expires a key itself.
+//!
+//! A slot that is read again, a flush, a swap and a change of mode *replace* tables. The mirror remembers what the followers
+//! hold of those, and sends the difference at the end of the moment. So a key that stays is never deleted.
+
+mod held;
 
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher as _, RandomState};
+use std::path::Path;
 
 use anyhow::{Context as _, Result, bail};
-use carousel_commands::{Effect, EffectIter, KeyRole, SlotKeys, Tables, key_role, role_subject};
+use carousel_commands::{
+    Effect, EffectIter, KeyRole, SlotKeys, Tables, key_role, relocation_mark, role_subject,
+};
 use carousel_protocol::{Database, ShardId, SlotId, key_slot};
 use carousel_store::{EntryRef, KeyHasher, rdb};
 
+use self::held::Held;
 use super::definitions;
 use super::key_set::KeySet;
 use super::progress::LeftOut;
@@ -178,10 +187,12 @@ impl Filter {
 #[derive(Default)]
 struct Stale {
     keys: KeySet,
-    /// The followers have deleted the slot's keys of these databases.
+    /// The slot's tables of these databases are replaced.
     databases: BTreeSet<Database>,
-    /// They have deleted all of the slot's keys.
+    /// All its tables are replaced.
     is_all: bool,
+    /// A change of mode has moved keys into or out of the slot.
+    has_relocation: bool,
 }
 
 impl Stale {
@@ -196,16 +207,22 @@ pub struct Mirror {
     filter: Filter,
     translator: Translator,
     stale: Stale,
+    /// The tables that this moment has replaced.
+    replaced: Vec<(SlotId, Database)>,
+    held: Held,
 }
 
 impl Mirror {
-    pub fn new(rules: Rules) -> Result<Self> {
+    /// Temporary files go to `directory`.
+    pub fn new(rules: Rules, directory: &Path) -> Result<Self> {
         let tables = Tables::new(ShardId(0), 1, KeyHasher::new(RandomState::new().hash_one(0)));
         Ok(Self {
             data: Data { tables, definitions: Definitions::default() },
             filter: Filter { rules, left_out: KeySet::default(), libraries_left_out: Vec::new() },
             translator: Translator::new(rules.abilities.flavour, super::random_id()?),
             stale: Stale::default(),
+            replaced: Vec::new(),
+            held: Held::new(directory),
         })
     }
 
@@ -274,20 +291,21 @@ impl Mirror {
     ) -> Result<()> {
         let definitions =
             Definitions { libraries: self.filter.libraries(&definitions.libraries)?, ..definitions };
-        // A change of mode moves keys between slots, which have no common order. So all its deletions come first.
+        // A change of mode moves keys between slots, which have no common order. So it replaces the database in all slots.
         let numbers = self.definitions().homes.keys().chain(definitions.homes.keys());
         let moved: BTreeSet<_> = numbers
             .filter_map(|number| Database::new(*number))
             .filter(|database| self.data.home(*database).as_ref() != definitions.homes.get(&database.get()))
             .collect();
         for &database in &moved {
-            SlotId::all().try_for_each(|slot| self.delete_keys(slot, database, output))?;
+            SlotId::all().try_for_each(|slot| self.remember_keys(slot, database))?;
         }
         self.data.definitions = definitions;
         for slot in SlotId::all() {
             self.stale.databases.clone_from(&moved);
             self.advance_slot(slot, changes, output)?;
         }
+        self.send_replaced(output)?;
         self.translator.end_moment();
         self.data.tables.drop_empty_tables();
         Ok(())
@@ -295,7 +313,7 @@ impl Mirror {
 
     fn advance_slot(&mut self, slot: SlotId, changes: &Collected, output: &mut dyn Output) -> Result<()> {
         if changes.is_reset(slot) {
-            self.forget_slot(slot, output)?;
+            self.replace_slot(slot)?;
             drop(self.data.tables.replace(slot, SlotKeys::new()));
             while carousel_store::sweep(usize::MAX) {}
         }
@@ -321,12 +339,18 @@ impl Mirror {
         match (*effect, effect.key()) {
             _ if self.stale.is_all => {}
             (Effect::Swap { with }, _) => {
-                self.forget_database(slot, database, output)?;
-                self.forget_database(slot, with, output)?;
+                self.replace_table(slot, database)?;
+                self.replace_table(slot, with)?;
             }
             // The roles of all keys change.
-            (_, None) if database == Database::RESERVED => self.forget_slot(slot, output)?,
-            (_, None) => self.forget_database(slot, database, output)?,
+            (_, None) if database == Database::RESERVED => self.replace_slot(slot)?,
+            (_, None) => self.replace_table(slot, database)?,
+            // The database may have changed its mode twice since the last moment, so that the key comes back.
+            (Effect::Delete { key }, _)
+                if self.stale.has_relocation && self.data.is_copied(slot, database, key) =>
+            {
+                self.replace_table(slot, database)?;
+            }
             (Effect::Rename { key, database: into, to }, _) => {
                 let is_simple = into == database
                     && self.is_current(slot, database, key)
@@ -373,6 +397,7 @@ impl Mirror {
 
     /// Applies a change of coordination state. It may make a key ephemeral, or permanent.
     fn apply_reserved(&mut self, slot: SlotId, name: &[u8], effect: &Effect<'_>) {
+        self.stale.has_relocation |= is_relocation_mark(effect);
         let subject = role_subject(name);
         let is_copied =
             |data: &Data| subject.is_some_and(|(database, key)| data.is_copied(slot, database, key));
@@ -401,30 +426,32 @@ impl Mirror {
         }
     }
 
-    fn delete_keys(&mut self, slot: SlotId, database: Database, output: &mut dyn Output) -> Result<()> {
-        self.data
-            .copied_entries(slot, database)
-            .try_for_each(|entry| self.filter.delete(database, entry.key(), output))
-    }
-
-    /// Makes the followers delete the slot's keys of a database. They have no command for one slot.
-    fn forget_database(&mut self, slot: SlotId, database: Database, output: &mut dyn Output) -> Result<()> {
-        if self.stale.databases.insert(database) {
-            self.delete_keys(slot, database, output)?;
-            self.stale
-                .keys
-                .take(database)
-                .iter()
-                .try_for_each(|key| self.filter.delete(database, key, output))?;
+    /// Records what the followers hold of a table. They have no command for one slot.
+    fn remember_keys(&mut self, slot: SlotId, database: Database) -> Result<()> {
+        let stale = self.stale.keys.take(database);
+        stale.iter().try_for_each(|key| self.held.add_name(slot, database, key))?;
+        for entry in self.data.copied_entries(slot, database).filter(|entry| !stale.contains(entry.key())) {
+            self.held.add_name(slot, database, entry.key())?;
+            if !self.filter.left_out.contains(database, entry.key()) {
+                self.held.add_value(database, entry, self.data.tables.hasher());
+            }
         }
         Ok(())
     }
 
-    fn forget_slot(&mut self, slot: SlotId, output: &mut dyn Output) -> Result<()> {
+    /// The table's further effects are skipped, until [`Self::send_replaced`].
+    fn replace_table(&mut self, slot: SlotId, database: Database) -> Result<()> {
+        if self.stale.databases.insert(database) {
+            self.remember_keys(slot, database)?;
+        }
+        Ok(())
+    }
+
+    fn replace_slot(&mut self, slot: SlotId) -> Result<()> {
         let mut databases = self.data.databases(slot);
         databases.extend(self.stale.keys.iter().map(|(database, _)| database));
         self.stale.is_all = true;
-        databases.into_iter().try_for_each(|database| self.forget_database(slot, database, output))
+        databases.into_iter().try_for_each(|database| self.replace_table(slot, database))
     }
 
     fn send_stale(&mut self, slot: SlotId, output: &mut dyn Output) -> Result<()> {
@@ -437,11 +464,31 @@ impl Mirror {
         }
         let databases =
             if stale.is_all { self.data.databases(slot) } else { Vec::from_iter(stale.databases) };
-        for database in databases {
-            self.data
-                .copied_entries(slot, database)
-                .try_for_each(|entry| self.filter.put(database, entry, output))?;
-        }
+        self.replaced.extend(databases.into_iter().map(|database| (slot, database)));
         Ok(())
     }
+
+    /// Deletes the keys that the source no longer has, which frees memory for the others. Then sends those that differ.
+    fn send_replaced(&mut self, output: &mut dyn Output) -> Result<()> {
+        self.held.for_each_name(|database, key| match self.data.copied_entry(database, key) {
+            Some(_) => Ok(()),
+            None => self.filter.delete(database, key, output),
+        })?;
+        for (slot, database) in std::mem::take(&mut self.replaced) {
+            for entry in self.data.copied_entries(slot, database) {
+                if !self.held.has_value(database, entry, self.data.tables.hasher()) {
+                    self.filter.put(database, entry, output)?;
+                }
+            }
+        }
+        self.held.clear();
+        Ok(())
+    }
+}
+
+/// Whether an effect on the reserved database is a [`relocation_mark`].
+fn is_relocation_mark(effect: &Effect<'_>) -> bool {
+    let Effect::Delete { key: &[_, high, low] } = *effect else { return false };
+    let Some(database) = Database::new(u16::from_be_bytes([high, low])) else { return false };
+    EffectIter::new(&relocation_mark(database)).flatten().any(|(_, mark)| mark == *effect)
 }

@@ -168,11 +168,17 @@ async fn keep_up(
     }
     let mut capture = writer.capture(source, Purpose::Standby).await?;
     if writer.after().is_none() {
+        if keeps_keys {
+            say(
+                "keys are copied again, because the standby holds no whole moment: a copy was interrupted, or it has lost changes",
+            );
+        }
         say(format!("copying all keys from {from} to {to}"));
         writer.commit().await?;
         writer.slots.close().await?;
     }
     let (mut due, mut has_said) = (Instant::now(), false);
+    let mut changes = no_changes();
     loop {
         capture.note_stored(writer.note.moment_ms.unwrap_or(0));
         let members = capture
@@ -182,7 +188,7 @@ async fn keep_up(
             .filter(|node| !node.is_empty());
         writer.note.addresses = [from.as_str().to_owned()].into_iter().chain(members.cloned()).collect();
         capture.sources().map(|sources| check_fit(standby, sources, false)).transpose()?;
-        let unix_ms = advance(writer, &mut capture, (standby, source), due).await?;
+        let unix_ms = advance(writer, &mut capture, &mut changes, (standby, source), due).await?;
         due = (due + INTERVAL).max(Instant::now());
         if !std::mem::replace(&mut has_said, true) {
             say(format!("{to} follows {from}, and holds the moment {}", time::show(unix_ms)));
@@ -190,24 +196,39 @@ async fn keep_up(
     }
 }
 
-/// Brings the standby to a moment after `earliest`, and returns its time.
-pub(super) async fn advance(
+fn no_changes() -> Collected {
+    Collected::new(&std::env::temp_dir())
+}
+
+/// Brings the standby to one last moment, which is later than now.
+pub(super) async fn advance_once(
+    writer: &mut Writer,
+    mut capture: Capture,
+    clusters: (&Cluster, &Cluster),
+) -> Result<()> {
+    advance(writer, &mut capture, &mut no_changes(), clusters, Instant::now()).await.map(drop)
+}
+
+/// Brings the standby to a moment after `earliest`, and returns its time. `changes` has what was read since the last moment.
+async fn advance(
     writer: &mut Writer,
     capture: &mut Capture,
+    changes: &mut Collected,
     (standby, source): (&Cluster, &Cluster),
     earliest: Instant,
 ) -> Result<u64> {
     loop {
-        let (mut changes, mut bar) = (Collected::new(&std::env::temp_dir()), None);
+        let mut bar = None;
         let show = |done, bytes| {
             let bar = bar.get_or_insert_with(|| ProgressBar::new(Work::Copy));
             bar.show_count(done, carousel_protocol::SlotId::COUNT, || {
                 format!("{} read", human::bytes(bytes))
             });
         };
-        let moment = capture.next_moment(&mut changes, earliest, show).await?;
+        let moment = capture.next_moment(changes, earliest, show).await?;
         drop(bar);
-        match writer.apply(&changes, &moment, (standby, source)).await? {
+        let apply = writer.apply(std::mem::replace(changes, no_changes()), &moment, (standby, source));
+        match capture.read_during(changes, Box::pin(apply)).await? {
             Applied::Moment => return Ok(moment.unix_ms),
             Applied::NeedsCopy(why) => note(format!("{why}, so all keys are copied again")),
         }

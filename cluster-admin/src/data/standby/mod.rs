@@ -1,5 +1,6 @@
 //! `standby`: keeps a second cluster at a recent moment of the first, and promotes it. See `docs/operate/standby.md`.
 
+mod difference;
 mod follow;
 mod loss;
 mod promote;

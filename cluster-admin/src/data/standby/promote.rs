@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, anyhow, bail};
 use tokio::time::Instant;
 
-use super::follow::advance;
+use super::follow::advance_once;
 use super::loss;
 use super::slots::{Head, Note, Slots};
 use super::writer::Writer;
@@ -65,7 +65,7 @@ pub(super) async fn promote(standby: &Cluster, args: &StandbyArgs, format: Forma
     match source {
         Ok(source) if let Some(stopper) = &mut stopper => {
             let node = &source.target.node;
-            let mut capture = match writer.capture(&source, Purpose::Backup(CATCH_UP_PATIENCE)).await {
+            let capture = match writer.capture(&source, Purpose::Backup(CATCH_UP_PATIENCE)).await {
                 Err(error) if error.is::<Loss>() => {
                     return Err(loss::refusal(&error.to_string(), &writer.note, standby));
                 }
@@ -73,7 +73,7 @@ pub(super) async fn promote(standby: &Cluster, args: &StandbyArgs, format: Forma
             };
             let switch = async {
                 let batch = stopper.stop().await?;
-                advance(&mut writer, &mut capture, (standby, &source), Instant::now()).await?;
+                advance_once(&mut writer, capture, (standby, &source)).await?;
                 stopper.confirm(batch).await?;
                 writer.note.switched_at = Some(batch);
                 anyhow::Ok(())
@@ -170,6 +170,6 @@ async fn confirm_switch(standby: &Cluster, note: &Note, args: &StandbyArgs) -> R
 }
 
 async fn catch_up(writer: &mut Writer, standby: &Cluster, source: &Cluster) -> Result<()> {
-    let mut capture = writer.capture(source, Purpose::Backup(CATCH_UP_PATIENCE)).await?;
-    advance(writer, &mut capture, (standby, source), Instant::now()).await.map(drop)
+    let capture = writer.capture(source, Purpose::Backup(CATCH_UP_PATIENCE)).await?;
+    advance_once(writer, capture, (standby, source)).await
 }

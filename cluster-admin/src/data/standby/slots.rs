@@ -145,10 +145,23 @@ impl Slots {
         Ok(self.send().await?.into_iter().map(applied).collect())
     }
 
-    /// Queues one part of a slot's share of a batch. `applied` is the slot's last batch.
-    pub(super) fn stage(&mut self, slot: SlotId, [batch, applied, index]: [u64; 3], part: &[u8]) {
+    /// Queues one part of a slot's share of a batch. `applied` is the slot's last batch. With `shrinks`, a full node takes it too.
+    pub(super) fn stage(
+        &mut self,
+        slot: SlotId,
+        [batch, applied, index]: [u64; 3],
+        part: &[u8],
+        shrinks: bool,
+    ) {
         let [batch, applied, index] = [batch, applied, index].map(|number| number.to_string());
-        self.queue(slot, &[b"STAGE", batch.as_bytes(), applied.as_bytes(), index.as_bytes(), part]);
+        let words = [b"STAGE", batch.as_bytes(), applied.as_bytes(), index.as_bytes(), part, b"SHRINKS"];
+        self.queue(slot, &words[..5 + usize::from(shrinks)]);
+    }
+
+    /// Whether the node of the head knows `STAGE ... SHRINKS`. Batch 0 is always over, so this stages nothing.
+    pub(super) async fn knows_shrinks(&mut self) -> bool {
+        self.stage(HEAD_SLOT, [0; 3], &[0], true);
+        self.send().await.is_err_and(|error| error.downcast_ref() == Some(&Refusal::Superseded))
     }
 
     fn queue(&mut self, slot: SlotId, words: &[&[u8]]) {

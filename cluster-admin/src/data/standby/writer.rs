@@ -1,6 +1,7 @@
 //! Brings a standby from one moment of its source to the next.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use anyhow::{Result, bail};
 use carousel_client::Reply;
@@ -9,6 +10,7 @@ use carousel_protocol::feed::{Positions, Sources};
 use carousel_protocol::{Database, SlotId};
 
 use super::Cluster;
+use super::difference::Changes;
 use super::slots::{Head, Note, Refusal, Slots};
 use crate::connect::code::Code;
 use crate::data::capture::{Capture, Collected, Moment, Purpose};
@@ -22,6 +24,9 @@ const BATCH_BYTES_MIN: usize = 512 << 10;
 const PART_BYTES_MAX: usize = 512 << 10;
 /// Staged parts are sent when they have this many bytes.
 const SENT_BYTES_MAX: usize = 4 << 20;
+/// Nodes free deleted values in the background, so a full standby gets this many more attempts, each after a pause.
+const FULL_RETRIES: u32 = 10;
+const FULL_PAUSE: Duration = Duration::from_millis(300);
 
 pub(super) const NEEDS_CLUSTER: &str = "the source has unsharded databases, so the standby must be a cluster: run `cluster-admin create` with its node";
 
@@ -41,6 +46,8 @@ pub(super) enum Applied {
 /// The first block of the changes that is not applied yet.
 #[derive(Clone, Copy, Default)]
 struct Progress {
+    /// It is in [`Changes::shrinking`].
+    is_shrinking: bool,
     slot: usize,
     block: usize,
 }
@@ -53,8 +60,8 @@ pub(super) struct Writer {
     batch: u64,
     /// By slot, the last batch that has changed it.
     applied: Vec<u64>,
-    /// The slots of the next batch, and its size.
-    staged: Vec<SlotId>,
+    /// The slots of the next batch with their numbers of parts, and its size.
+    staged: BTreeMap<SlotId, u64>,
     staged_bytes: usize,
     homes: BTreeMap<u16, SlotId>,
 }
@@ -73,7 +80,7 @@ impl Writer {
         }
         let (applied, homes) =
             (applied.into_iter().map(Option::unwrap_or_default).collect(), own.homes.clone());
-        Ok(Self { slots, note, batch: head.fence, applied, staged: Vec::new(), staged_bytes: 0, homes })
+        Ok(Self { slots, note, batch: head.fence, applied, staged: BTreeMap::new(), staged_bytes: 0, homes })
     }
 
     /// Drops what a failed attempt has staged, and reads the note again.
@@ -108,11 +115,12 @@ impl Writer {
     pub(super) async fn commit(&mut self) -> Result<()> {
         self.slots.send().await?;
         self.batch += 1;
-        self.staged.iter().for_each(|slot| self.applied[slot.index()] = self.batch);
+        self.staged.keys().for_each(|slot| self.applied[slot.index()] = self.batch);
         self.note.applied_sum = self.applied.iter().fold(0, |sum, one| sum.wrapping_add(*one));
         self.slots.publish(self.batch, &self.note).await?;
         self.staged_bytes = 0;
-        let applied = self.slots.settle(self.staged.drain(..), self.batch, self.batch).await?;
+        let applied =
+            self.slots.settle(std::mem::take(&mut self.staged).into_keys(), self.batch, self.batch).await?;
         if applied.iter().any(|applied| *applied != Some(self.batch)) {
             bail!(Refusal::Diverged);
         }
@@ -122,7 +130,7 @@ impl Writer {
     /// Applies the changes that lead to a moment.
     pub(super) async fn apply(
         &mut self,
-        changes: &Collected,
+        read: Collected,
         moment: &Moment,
         (standby, source): (&Cluster, &Cluster),
     ) -> Result<Applied> {
@@ -130,7 +138,7 @@ impl Writer {
         if definitions.homes != self.homes && !self.change_modes(moment).await? {
             return Ok(Applied::NeedsCopy("a database of the source has changed its mode"));
         }
-        if !self.apply_keys(changes, moment, (standby, source)).await? {
+        if !self.apply_keys(read, moment, (standby, source)).await? {
             return Ok(Applied::NeedsCopy("the standby has no room for the changes beside its keys"));
         }
         if self.slots.destination.call(&[b"FUNCTION", b"DUMP"]).await?.as_bytes()
@@ -146,50 +154,92 @@ impl Writer {
     /// Uses smaller batches while the standby is out of memory. Returns false if only a copy of all slots can fit.
     async fn apply_keys(
         &mut self,
-        changes: &Collected,
+        read: Collected,
         moment: &Moment,
         (standby, source): (&Cluster, &Cluster),
     ) -> Result<bool> {
-        let (mut next, mut bytes_max, mut has_emptied) = (Progress::default(), BATCH_BYTES_MAX, false);
+        let is_full_copy = SlotId::all().all(|slot| read.is_reset(slot));
+        // Without positions, the standby has no keys of this source, or the operator has given them up.
+        let mut may_empty = self.note.positions.is_empty();
+        let changes = if may_empty {
+            Changes::replacing(read)
+        } else {
+            Changes::in_place(read, &standby.target).await?
+        };
+        let mut next = Progress { is_shrinking: changes.shrinking.is_some(), ..Progress::default() };
+        let mut bytes_max = BATCH_BYTES_MAX;
+        let mut is_forced = false;
+        let mut retries = 0;
         loop {
-            let error = match self.stage_batch(changes, next, bytes_max).await {
+            let error = match self.stage_batch(&changes, next, bytes_max, is_forced).await {
                 Ok(None) => return self.commit_towards(moment, Some(moment.unix_ms)).await.map(|()| true),
                 Ok(Some(rest)) => {
                     self.commit_towards(moment, None).await?;
-                    (next, bytes_max) = (rest, bytes_max.min(LATER_BATCH_BYTES));
+                    next = rest;
+                    bytes_max = bytes_max.min(LATER_BATCH_BYTES);
+                    is_forced &= rest.is_shrinking;
+                    retries = 0;
                     continue;
                 }
                 Err(error) if error.downcast_ref() == Some(&Refusal::Full) => error,
                 Err(error) => return Err(error),
             };
             self.drop_staged().await?;
-            // A standby that is too small must not give up its keys for an attempt that will fail.
+            // A standby that is too small must not give up its moment for an attempt that will fail.
             if !standby.can_hold(source).await {
                 return Err(error);
             } else if bytes_max > BATCH_BYTES_MIN {
                 bytes_max = if bytes_max > LATER_BATCH_BYTES { LATER_BATCH_BYTES } else { BATCH_BYTES_MIN };
-            } else if !std::mem::replace(&mut has_emptied, true) {
+            } else if next.is_shrinking && !is_forced && self.slots.knows_shrinks().await {
+                is_forced = true;
+            } else if std::mem::take(&mut may_empty) {
                 // The old keys of the later slots and the new keys of the earlier ones may be more than the source ever had.
                 for slot in SlotId::all()
                     .skip(next.slot + usize::from(next.block > 0))
-                    .filter(|slot| changes.is_reset(*slot))
+                    .filter(|slot| changes.rest.is_reset(*slot))
                 {
-                    self.stage(slot, &[1]).await?;
+                    self.stage(slot, &[1], false).await?;
                 }
                 self.commit_towards(moment, None).await?;
                 bytes_max = LATER_BATCH_BYTES;
+            } else if retries < FULL_RETRIES {
+                retries += 1;
+                tokio::time::sleep(FULL_PAUSE).await;
             } else {
-                return if SlotId::all().all(|slot| changes.is_reset(slot)) { Err(error) } else { Ok(false) };
+                return if is_full_copy { Err(error) } else { Ok(false) };
             }
         }
     }
 
-    /// Stages about `bytes_max` of the changes. Returns where the rest begins.
+    /// Stages about `bytes_max` of the changes. Returns where the rest begins. A forced batch has only shrinking changes,
+    /// and the nodes take it even when they are full.
     async fn stage_batch(
+        &mut self,
+        changes: &Changes,
+        from: Progress,
+        bytes_max: usize,
+        is_forced: bool,
+    ) -> Result<Option<Progress>> {
+        let rest = match &changes.shrinking {
+            Some(shrinking) if from.is_shrinking => {
+                match self.stage_slots(shrinking, from, bytes_max, is_forced).await? {
+                    None if is_forced => Some(Progress::default()),
+                    None => self.stage_slots(&changes.rest, Progress::default(), bytes_max, false).await?,
+                    rest => rest,
+                }
+            }
+            _ => self.stage_slots(&changes.rest, from, bytes_max, false).await?,
+        };
+        self.slots.send().await.map(|_| rest)
+    }
+
+    /// Adds changes to the batch until it has `bytes_max`. Returns where the rest of them begins.
+    async fn stage_slots(
         &mut self,
         changes: &Collected,
         from: Progress,
         bytes_max: usize,
+        is_forced: bool,
     ) -> Result<Option<Progress>> {
         let mut rest = None;
         for slot in SlotId::all().skip(from.slot) {
@@ -197,24 +247,24 @@ impl Writer {
             let mut share = vec![0];
             for (block, bytes) in (first..).zip(changes.blocks_from(slot, first)) {
                 if self.staged_bytes + share.len() >= bytes_max {
-                    rest = Some(Progress { slot: slot.index(), block });
+                    rest = Some(Progress { slot: slot.index(), block, ..from });
                     break;
                 }
                 append_payload(&mut share, &bytes?);
             }
             share[0] =
                 u8::from(changes.is_reset(slot) && first == 0 && rest.is_none_or(|rest| rest.block > 0));
-            self.stage(slot, &share).await?;
+            self.stage(slot, &share, is_forced).await?;
             if rest.is_some() {
                 break;
             }
         }
-        self.slots.send().await.map(|_| rest)
+        Ok(rest)
     }
 
     async fn drop_staged(&mut self) -> Result<()> {
         (self.batch, self.staged_bytes) = (self.batch + 1, 0);
-        self.slots.settle(self.staged.drain(..), 0, self.batch).await.map(drop)
+        self.slots.settle(std::mem::take(&mut self.staged).into_keys(), 0, self.batch).await.map(drop)
     }
 
     /// Commits a batch of the changes that lead to a moment. Only the last one has its time.
@@ -224,14 +274,16 @@ impl Writer {
         self.commit().await
     }
 
-    /// `share` begins with whether the slot is emptied first.
-    async fn stage(&mut self, slot: SlotId, share: &[u8]) -> Result<()> {
+    /// `share` begins with whether the slot is emptied first. If the batch has the slot already, the effects are appended.
+    async fn stage(&mut self, slot: SlotId, share: &[u8], is_forced: bool) -> Result<()> {
         if share == [0] {
             return Ok(());
         }
-        self.staged.push(slot);
-        for (index, part) in (0..).zip(share.chunks(PART_BYTES_MAX)) {
-            self.slots.stage(slot, [self.batch + 1, self.applied[slot.index()], index], part);
+        let share = if self.staged.contains_key(&slot) { &share[1..] } else { share };
+        for part in share.chunks(PART_BYTES_MAX) {
+            let parts = self.staged.entry(slot).or_default();
+            self.slots.stage(slot, [self.batch + 1, self.applied[slot.index()], *parts], part, is_forced);
+            *parts += 1;
             let before = self.staged_bytes;
             self.staged_bytes += part.len();
             if self.staged_bytes / SENT_BYTES_MAX > before / SENT_BYTES_MAX {
@@ -264,7 +316,7 @@ impl Writer {
         }
         let share = [vec![0], clear.take()].concat();
         for slot in SlotId::all() {
-            self.stage(slot, &share).await?;
+            self.stage(slot, &share, false).await?;
         }
         // Either fails if this writer is superseded.
         if share == [0] {

@@ -53,6 +53,18 @@ struct Head {
     note: String,
 }
 
+/// The arguments of `STAGE`.
+#[derive(Clone, Copy)]
+struct BatchPart<'a> {
+    batch: u64,
+    /// The slot's last batch, as the writer knows it.
+    applied: u64,
+    index: u64,
+    bytes: &'a [u8],
+    /// The writer says that the batch is small, and makes no key larger.
+    shrinks: bool,
+}
+
 fn refusal(text: &str) -> Refusal {
     Refusal::Answer(text.into())
 }
@@ -110,11 +122,22 @@ impl Shard {
                 }
                 reply.ok();
             }
-            (b"STAGE", 4, Some(mark)) => {
-                self.stage_part(now, (slot, mark), [number(4)?, number(5)?, number(6)?], argv.get(7), room)?;
+            (b"STAGE", count @ (4 | 5), Some(mark)) => {
+                let shrinks = count == 5;
+                if shrinks && !argv.get(8).eq_ignore_ascii_case(b"SHRINKS") {
+                    return Err(refusal("ERR syntax error"));
+                }
+                let part = BatchPart {
+                    batch: number(4)?,
+                    applied: number(5)?,
+                    index: number(6)?,
+                    bytes: argv.get(7),
+                    shrinks,
+                };
+                self.stage_part(now, (slot, mark), part, room)?;
                 reply.ok();
             }
-            (b"STAGE", 4, None) => return Err(refusal(SUPERSEDED)),
+            (b"STAGE", 4 | 5, None) => return Err(refusal(SUPERSEDED)),
             (b"SETTLE", 2, Some(mark)) => {
                 reply.integer(self.settle_batch(slot, mark, number(4)?, number(5)?)? as i64)
             }
@@ -148,8 +171,7 @@ impl Shard {
         &mut self,
         now: Now,
         (slot, mark): (SlotId, Mark),
-        [batch, applied, index]: [u64; 3],
-        part: &[u8],
+        BatchPart { batch, applied, index, bytes, shrinks }: BatchPart<'_>,
         room: &ReserveLog<'_>,
     ) -> Result<(), Refusal> {
         if batch <= mark.floor {
@@ -158,11 +180,11 @@ impl Shard {
         if applied != mark.applied || ![0, batch].contains(&mark.staged) {
             return Err(refusal(DIVERGED));
         }
-        // A part without effects empties the slot, which is how a full standby makes room.
-        if part.len() > 1 {
+        // A full standby takes what frees memory. A part without effects empties the slot.
+        if bytes.len() > 1 && !shrinks {
             self.make_room(now, room)?;
         }
-        let pairs = ItemsBuf::from_iter([&index.to_be_bytes()[..], part]);
+        let pairs = ItemsBuf::from_iter([&index.to_be_bytes()[..], bytes]);
         self.follow(slot, Database::RESERVED, &Effect::HashSet { key: STAGED, pairs: pairs.items() });
         self.write_item(slot, MARK, &Mark { staged: batch, ..mark });
         Ok(())

@@ -12,6 +12,7 @@ mod pipeline;
 mod replace;
 mod routes;
 mod sink;
+mod stream;
 mod tally;
 mod write;
 
@@ -21,9 +22,9 @@ pub use batch::{Batch, Value};
 pub use destination::Destination;
 pub use indexes::IndexesRefused;
 pub use keys::KeyScan;
-pub use pieces::claim_command;
 pub use pipeline::{Outcome, Pipeline};
 pub use sink::Sink;
+pub use stream::claim_command;
 pub use tally::{Refusal, Tally};
 
 /// The help text of `--replace`.

@@ -2,20 +2,26 @@
 
 use std::sync::Arc;
 
-use carousel_store::Delivery;
 use carousel_store::rdb::{self, LoadError, Part, StreamPart};
 use tokio::sync::mpsc;
 
 use super::batch::{Batch, Put, Value};
+use super::stream;
 
 /// A command is ended when its arguments reach one of these. The smallest limit of a node is 1 MiB.
 const COMMAND_BYTES: usize = 128 * 1024;
 const COMMAND_ARGUMENTS: usize = 2048;
+/// The size of the one request that carries a stream's groups, consumers and pending entries.
+const SKELETON_BYTES_MAX: usize = 4 << 20;
 
 type Pieces = mpsc::Sender<Result<Batch, LoadError>>;
 
-/// The commands that write request `index` of `batch`, starting with `DEL`. A thread makes them as they are taken.
-pub(super) fn split(batch: Arc<Batch>, index: usize) -> mpsc::Receiver<Result<Batch, LoadError>> {
+/// The commands that write request `index` of `batch`. The first removes the old value. A thread makes them as they are taken.
+pub(super) fn split(
+    batch: Arc<Batch>,
+    index: usize,
+    request_bytes_max: usize,
+) -> mpsc::Receiver<Result<Batch, LoadError>> {
     let (pieces, receiver) = mpsc::channel(1);
     std::thread::spawn(move || {
         let put = batch.as_put(index).expect("only such requests are split");
@@ -26,12 +32,14 @@ pub(super) fn split(batch: Arc<Batch>, index: usize) -> mpsc::Receiver<Result<Ba
             command: "",
             items: Vec::new(),
             item_bytes: 0,
-            stream: StreamState::default(),
+            skeleton_bytes_max: SKELETON_BYTES_MAX.min(request_bytes_max / 2),
         };
         if let Err(error) = splitter.run() {
             // The receiver is gone if the write was given up.
             let _ = pieces.blocking_send(Err(error));
         }
+        // Frees a stream's skeleton.
+        while carousel_store::sweep(usize::MAX) {}
     });
     receiver
 }
@@ -44,24 +52,24 @@ struct Splitter<'a> {
     command: &'static str,
     items: Vec<Vec<u8>>,
     item_bytes: usize,
-    stream: StreamState,
-}
-
-#[derive(Default)]
-struct StreamState {
-    fields: Vec<Vec<u8>>,
-    has_entries: bool,
-    group: Vec<u8>,
-    consumer: Vec<u8>,
+    skeleton_bytes_max: usize,
 }
 
 impl Splitter<'_> {
     fn run(&mut self) -> Result<(), LoadError> {
         let Put { key, expires_at_ms, value, .. } = *self.put;
-        self.push(&[b"DEL", key])?;
         match value {
-            Value::String(bytes) => self.part(Part::String(bytes))?,
-            Value::Payload(payload) => rdb::load(payload, &mut |part| self.part(part))?,
+            Value::Payload(payload) if stream::is_stream(payload) => {
+                stream::write(key, payload, self.skeleton_bytes_max, &mut |args| self.push(args))?;
+            }
+            Value::Payload(payload) => {
+                self.push(&[b"DEL", key])?;
+                rdb::load(payload, &mut |part| self.part(part))?;
+            }
+            Value::String(bytes) => {
+                self.push(&[b"DEL", key])?;
+                self.part(Part::String(bytes))?;
+            }
         }
         self.end_command()?;
         if let Some(at) = expires_at_ms {
@@ -86,59 +94,9 @@ impl Splitter<'_> {
                 self.push(&[b"HSET", key, field, value])?;
                 self.push(&[b"HPEXPIREAT", key, at.as_bytes(), b"FIELDS", b"1", field])
             }
-            Part::Stream(part) => self.stream_part(part),
+            Part::Stream(_) => unreachable!("a stream has its own commands"),
             // It is one value, and longer than the target's requests may be.
             Part::Extension(_) => Err(LoadError::TooLong),
-        }
-    }
-
-    fn stream_part(&mut self, part: StreamPart<'_>) -> Result<(), LoadError> {
-        let key = self.put.key;
-        match part {
-            StreamPart::Field(name, value) => {
-                self.stream.fields.extend([name.to_vec(), value.to_vec()]);
-                Ok(())
-            }
-            StreamPart::Entry(id) => {
-                let (id, fields) = (id.to_string(), std::mem::take(&mut self.stream.fields));
-                let mut args: Vec<&[u8]> = vec![b"XADD", key, id.as_bytes()];
-                args.extend(fields.iter().map(Vec::as_slice));
-                self.stream.has_entries = true;
-                self.push(&args)
-            }
-            StreamPart::Header(header) => {
-                if !self.stream.has_entries {
-                    self.push(&[b"XGROUP", b"CREATE", key, b"", b"0", b"MKSTREAM"])?;
-                    self.push(&[b"XGROUP", b"DESTROY", key, b""])?;
-                }
-                let (last, deleted) = (header.last_id.to_string(), header.max_deleted_id.to_string());
-                let added = header.entries_added.to_string();
-                let [last, added, deleted] = [&last, &added, &deleted].map(String::as_bytes);
-                self.push(&[b"XSETID", key, last, b"ENTRIESADDED", added, b"MAXDELETEDID", deleted])
-            }
-            StreamPart::Group(name, cursor) => {
-                self.stream.group = name.to_vec();
-                let last = cursor.last_id.to_string();
-                let read = cursor.entries_read.map_or("-1".to_owned(), |read| read.to_string());
-                self.push(&[
-                    b"XGROUP",
-                    b"CREATE",
-                    key,
-                    name,
-                    last.as_bytes(),
-                    b"ENTRIESREAD",
-                    read.as_bytes(),
-                ])
-            }
-            StreamPart::Consumer(name, _) => {
-                self.stream.consumer = name.to_vec();
-                let group = self.stream.group.clone();
-                self.push(&[b"XGROUP", b"CREATECONSUMER", key, &group, name])
-            }
-            StreamPart::Pending(delivery) => {
-                let (group, consumer) = (self.stream.group.clone(), self.stream.consumer.clone());
-                claim_command(key, &group, &consumer, delivery, |args| self.push(args))
-            }
         }
     }
 
@@ -174,17 +132,23 @@ impl Splitter<'_> {
     }
 }
 
-/// Gives `take` the command that makes an entry pending for a consumer, with its delivery time and count.
-pub fn claim_command<T>(
-    key: &[u8],
-    group: &[u8],
-    consumer: &[u8],
-    delivery: Delivery,
-    take: impl FnOnce(&[&[u8]]) -> T,
-) -> T {
-    let texts = [delivery.id.to_string(), delivery.at_ms.to_string(), delivery.count.to_string()];
-    let [id, at, count] = texts.each_ref().map(String::as_bytes);
-    take(&[b"XCLAIM", key, group, consumer, b"0", id, b"TIME", at, b"RETRYCOUNT", count, b"FORCE", b"JUSTID"])
+/// Whether the items in a payload have more bytes than this. Redis compresses them, and stores a stream's field names once.
+pub(super) fn expands_beyond(payload: &[u8], bytes_max: usize) -> bool {
+    let mut bytes = 0;
+    // The target names the damage of a payload.
+    let _ = rdb::load(payload, &mut |part| {
+        bytes += match part {
+            Part::String(item) | Part::Element(item) | Part::Member(item) | Part::Scored(item, _) => {
+                item.len()
+            }
+            Part::Field(name, value)
+            | Part::ExpiringField(name, value, _)
+            | Part::Stream(StreamPart::Field(name, value)) => name.len() + value.len(),
+            Part::Stream(_) | Part::Extension(_) => 0,
+        };
+        if bytes > bytes_max { Err(LoadError::TooLong) } else { Ok(()) }
+    });
+    bytes > bytes_max
 }
 
 fn score_text(score: f64) -> String {

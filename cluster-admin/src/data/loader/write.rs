@@ -13,12 +13,12 @@ use super::routes::Product;
 use super::tally::Refusal;
 use crate::connect::code::Code;
 
-/// A larger value is sent in pieces, so that one request does not hold up a shard for long.
+/// A larger value is sent in pieces, because one request holds up a shard, and takes several times its size in memory.
 const WHOLE_BYTES_MAX: usize = 8 << 20;
+/// A smaller payload is not searched for compressed items. LZF expands less than 100 times.
+const MEASURED_BYTES_MIN: usize = WHOLE_BYTES_MAX / 100;
 
 const MODULE_KIND: u8 = 7;
-/// The first bytes of the payloads of streams. In pieces, a stream loses the idle times of its consumers.
-const STREAM_KINDS: [u8; 5] = [15, 19, 21, 26, 27];
 
 impl Pipeline {
     /// Writes a batch of [`Batch::put`] and `DEL` requests on distinct keys. Returns how many succeeded.
@@ -90,15 +90,14 @@ impl Pipeline {
         let bytes = batch.encoded(index).len();
         let limit = self.destination.request_bytes_max();
         // Pieces do not follow `ASK`, which a Redis Cluster answers for as long as a slot migrates.
-        if bytes < limit && (bytes < WHOLE_BYTES_MAX || self.destination.product() == Product::Redis) {
+        if bytes < limit && (bytes < MEASURED_BYTES_MIN || self.destination.product() == Product::Redis) {
             return true;
         }
         match batch.as_put(index).map(|put| put.value) {
-            Some(Value::Payload([kind, ..])) => {
-                bytes < limit && (STREAM_KINDS.contains(kind) || *kind == MODULE_KIND)
-            }
-            Some(_) => false,
-            None => true,
+            Some(Value::Payload([MODULE_KIND, ..])) => bytes < limit,
+            Some(_) if bytes >= limit.min(WHOLE_BYTES_MAX) => false,
+            Some(Value::Payload(payload)) => !pieces::expands_beyond(payload, WHOLE_BYTES_MAX),
+            Some(Value::String(_)) | None => true,
         }
     }
 
@@ -109,7 +108,7 @@ impl Pipeline {
         let put = batch.as_put(index).expect("only such requests are split");
         let partial = || Refusal::new(put.database, put.key, "only a part of it may be written").to_string();
         'attempts: loop {
-            let mut pieces = pieces::split(batch.clone(), index);
+            let mut pieces = pieces::split(batch.clone(), index, destination.request_bytes_max());
             while let Some(piece) = pieces.recv().await {
                 let piece = match piece {
                     Ok(piece) => piece,

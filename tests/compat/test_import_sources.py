@@ -94,6 +94,37 @@ def test_a_single_file_keeps_extended_keys_and_drops_an_unfinished_transaction(p
     assert code == 3 and "BF.ADD" in output
 
 
+def test_a_file_without_a_complete_command_is_refused(place, target):
+    call(target, "SET", "own", 1)
+    path, command = place / "appendonly.aof", encode(["SET", "key", "value"])
+    for content, cause in [
+        (command.replace(b"\r", b"") * 100, "LF instead of CRLF"),
+        (command.replace(b"\r", b"") * 20_000, "LF instead of CRLF"),
+        (command[:-3], "no complete command"),
+        (b"#TS:1\r\n", "no complete command"),
+        (encode(["MULTI"]) + command, "no complete command"),
+    ]:
+        path.write_bytes(content)
+        code, _, error = run_import(target, "--aof", path, "--replace")
+        assert code == 1 and cause in error and call(target, "KEYS", "*") == [b"own"]
+
+
+def test_an_increment_may_be_cut_off_in_its_first_command_but_not_damaged(place, target):
+    origin = source(place, "redis 8", "--appendonly", "yes").start()
+    call(origin, "SET", "base", 1)
+    rewrite(origin)
+    origin.kill()
+    increment = max((origin.directory / "appendonlydir").glob("*.incr.aof"))
+    command = encode(["SET", "key", "*1\n$1\nlines"])
+    increment.write_bytes(command.replace(b"\r", b""))
+    code, _, error = run_import(target, "--aof", increment.parent)
+    assert code == 1 and "LF instead of CRLF" in error
+    for length in (0, 1, 3, 6, len(command) - 3):
+        increment.write_bytes(command[:length])
+        assert run_import(target, "--aof", increment.parent, "--replace")[0] == 0
+        assert call(target, "KEYS", "*") == [b"base"]
+
+
 def test_a_deposed_primary_that_does_not_know_it_is_left_for_the_new_one(place, target):
     nodes = source_cluster(place, "valkey", replicas=1)
     old, new = nodes[0], nodes[3]

@@ -10,6 +10,7 @@ use std::io::{BufRead, BufReader, Read};
 use std::path::PathBuf;
 
 use anyhow::{Context, Result, bail, ensure};
+use carousel_protocol::resp::number::parse_i64;
 use carousel_protocol::resp::{Limits, Parsed, RequestParser};
 use carousel_store::rdb::file::FileReader;
 
@@ -35,9 +36,16 @@ pub(super) fn replay(paths: &[PathBuf]) -> Result<Replayed> {
     let open = |path: &PathBuf| File::open(path).with_context(|| format!("cannot read {}", path.display()));
     let files = paths.iter().map(open).collect::<Result<Vec<_>>>()?;
     let (mut replay, mut notes) = (Replay::new(), Vec::new());
+    let mut has_content = false;
+    let mut first_with_bytes = None;
     for (path, file) in paths.iter().zip(files) {
         let name = path.display();
-        let Some(offset) = read_file(file, &mut replay).with_context(|| name.to_string())? else { continue };
+        if file.metadata().with_context(|| name.to_string())?.len() > 0 {
+            first_with_bytes.get_or_insert(path);
+        }
+        let ending = read_file(file, &mut replay).with_context(|| name.to_string())?;
+        has_content |= ending.has_content;
+        let Some(offset) = ending.unfinished_at else { continue };
         ensure!(
             Some(path) == paths.last(),
             "{name} is cut off at offset {offset}, and other files follow it"
@@ -45,6 +53,12 @@ pub(super) fn replay(paths: &[PathBuf]) -> Result<Replayed> {
         notes.push(format!(
             "{name} ends with an unfinished command or transaction at offset {offset}. It was left out, as Redis does"
         ));
+    }
+    if !has_content && let Some(path) = first_with_bytes {
+        bail!(
+            "{} has no complete command or transaction. It is damaged, or is not an append-only file",
+            path.display()
+        );
     }
     let directory = std::env::temp_dir();
     let dump =
@@ -55,8 +69,16 @@ pub(super) fn replay(paths: &[PathBuf]) -> Result<Replayed> {
     Ok(Replayed { dump, notes, problems: replay.problems(), search_indexes: replay.search_indexes })
 }
 
-/// Replays a dump, commands, or a dump and then commands. Returns the offset of an unfinished command or transaction.
-fn read_file(file: File, replay: &mut Replay) -> Result<Option<u64>> {
+/// What is known at the end of one file.
+struct Ending {
+    /// It had a dump, or a complete command or transaction.
+    has_content: bool,
+    /// The offset of an unfinished command or transaction.
+    unfinished_at: Option<u64>,
+}
+
+/// Replays a dump, commands, or a dump and then commands.
+fn read_file(file: File, replay: &mut Replay) -> Result<Ending> {
     let (mut input, mut offset) = (BufReader::with_capacity(READ_BYTES, file), 0);
     if !matches!(input.fill_buf()?, [] | [b'*' | b'#', ..]) {
         let mut reader = FileReader::new(&mut input)?;
@@ -66,6 +88,7 @@ fn read_file(file: File, replay: &mut Replay) -> Result<Option<u64>> {
         offset = reader.offset();
         replay.search_indexes = reader.search_indexes();
     }
+    let mut has_content = offset > 0;
     replay.begin_file();
     let mut commands = Commands::new(input, offset);
     // Where the open transaction begins, and its commands.
@@ -73,7 +96,9 @@ fn read_file(file: File, replay: &mut Replay) -> Result<Option<u64>> {
     loop {
         let at = commands.offset;
         let Some(command) = commands.next()? else {
-            return Ok(transaction.map(|(at, _)| at).or(commands.has_rest().then_some(commands.offset)));
+            let unfinished_at =
+                transaction.map(|(at, _)| at).or(commands.has_rest().then_some(commands.offset));
+            return Ok(Ending { has_content, unfinished_at });
         };
         let mut run =
             |command: &[Vec<u8>]| replay.command(command).with_context(|| format!("at offset {at}"));
@@ -86,6 +111,7 @@ fn read_file(file: File, replay: &mut Replay) -> Result<Option<u64>> {
             }
             Some((_, queued)) => queued.push(command),
         }
+        has_content |= transaction.is_none();
     }
 }
 
@@ -132,9 +158,11 @@ impl<R: Read> Commands<R> {
                     continue;
                 }
                 Some(b'*') => {
-                    if let Parsed::Complete { consumed } =
-                        self.parser.parse(rest, &mut ranges).with_context(damage)?
-                    {
+                    let parsed = self.parser.parse(rest, &mut ranges);
+                    if parsed.is_err() {
+                        check_line_ends(rest, offset)?;
+                    }
+                    if let Parsed::Complete { consumed } = parsed.with_context(damage)? {
                         let command: Vec<_> =
                             self.parser.argv(rest, &ranges).iter().map(<[u8]>::to_vec).collect();
                         ensure!(!command.is_empty(), damage());
@@ -147,8 +175,24 @@ impl<R: Read> Commands<R> {
             }
             self.bytes.drain(..std::mem::take(&mut self.start));
             if self.input.by_ref().take(READ_BYTES as u64).read_to_end(&mut self.bytes)? == 0 {
-                return Ok(None);
+                return check_line_ends(&self.bytes, offset).map(|()| None);
             }
         }
     }
+}
+
+/// Fails if a line of the command at the start of `rest` ends with a bare LF. To the parser, such a line is only unfinished.
+fn check_line_ends(mut rest: &[u8], offset: u64) -> Result<()> {
+    while let [kind @ (b'*' | b'$'), after @ ..] = rest {
+        let (digits, after) = after.split_at(after.iter().take_while(|byte| byte.is_ascii_digit()).count());
+        ensure!(
+            !after.starts_with(b"\n"),
+            "at offset {offset}: this is no command, because its lines end with LF instead of CRLF. If git or an editor \
+             has changed the file, import the original"
+        );
+        let Some(length) = parse_i64(digits).filter(|_| after.starts_with(b"\r\n")) else { break };
+        let value_bytes = if *kind == b'$' { length as usize + 2 } else { 0 };
+        rest = after.get(2 + value_bytes..).unwrap_or_default();
+    }
+    Ok(())
 }

@@ -9,7 +9,7 @@ import pytest
 
 import harness
 from ports import ask
-from test_platform import require
+from test_platform import require, with_cgroup_limit
 from test_tls import Certificates
 
 PAGE = (Path(__file__).parents[2] / "docs/operate/doctor.md").read_text()
@@ -91,3 +91,24 @@ def test_ports_beyond_loopback_need_a_password_and_a_secret(tmp_path):
         assert findings(admin("--password", "word", "doctor", "--json")) == []
         assert admin("--password", "word", "create", node.address).returncode == 0
         assert ("password", []) in findings(admin("--password", "word", "doctor", "--json"))
+
+
+def test_a_changed_limit_of_the_container_is_seen_without_a_restart(tmp_path, stop_servers):
+    node = harness.carousel(tmp_path, appendonly=False, settings=["--maxmemory", "300mb"])
+    limit = tmp_path / "limit"
+    limit.write_text(str(512 << 20))
+    node.argv = [*with_cgroup_limit_in(limit), *node.argv]
+    assert doctor(node.start()) == []
+    limit.write_text(str(320 << 20))
+    assert doctor(node) == [("memory", [node.address])]
+    limit.write_text("max")
+    assert doctor(node) == []
+
+
+def with_cgroup_limit_in(path):
+    """As `with_cgroup_limit`, and its plain files become links to this one."""
+    script = (
+        'for point in $(findmnt -nlo TARGET -t cgroup,cgroup2); do ln -sf "$0" $point/memory.max && '
+        'ln -sf "$0" $point/memory.limit_in_bytes || exit; done; exec "$@"'
+    )
+    return [*with_cgroup_limit(0), "sh", "-c", script, str(path)]

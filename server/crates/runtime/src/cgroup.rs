@@ -3,18 +3,27 @@
 //! Sources: cgroups(7) for `/proc/self/cgroup`, proc(5) for `/proc/self/mountinfo`.
 
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 
 /// Version 1 writes "no limit" as a number near `i64::MAX`.
 const UNLIMITED_FROM: u64 = 1 << 62;
 
 /// The lowest limit, in bytes, of the process' cgroup and its visible ancestors. `None` if there is none, or it cannot be read.
+///
+/// Each call reads the limits again, because a running container can be resized.
 pub fn memory_limit_bytes() -> Option<u64> {
-    limit_from(|path| std::fs::read_to_string(path).ok())
+    // `INFO` calls this, and a machine may have thousands of other mounts.
+    static MOUNTS: OnceLock<String> = OnceLock::new();
+    let read = |path: &Path| std::fs::read_to_string(path).ok();
+    let mounts = MOUNTS.get_or_init(|| {
+        let all = read(Path::new("/proc/self/mountinfo")).unwrap_or_default();
+        all.split_inclusive('\n').filter(|mount| mount.contains(" - cgroup")).collect()
+    });
+    limit_from(mounts, read)
 }
 
-fn limit_from(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
+fn limit_from(mounts: &str, read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
     let groups = read(Path::new("/proc/self/cgroup"))?;
-    let mounts = read(Path::new("/proc/self/mountinfo"))?;
     let files = mounts.lines().filter_map(|mount| limit_files(mount, &groups)).flatten();
     // Version 2 writes "no limit" as `max`, which does not parse.
     files.filter_map(|file| read(&file)?.trim().parse().ok()).filter(|bytes| *bytes < UNLIMITED_FROM).min()
@@ -48,8 +57,8 @@ mod tests {
         "22 1 8:1 / / rw - ext4 /dev/sda1 rw\n30 22 0:26 / /cg rw shared:4 - cgroup2 cgroup2 rw\n";
 
     fn limit(groups: &str, mounts: &str, files: &[(&str, &str)]) -> Option<u64> {
-        let files = [&[("/proc/self/cgroup", groups), ("/proc/self/mountinfo", mounts)], files].concat();
-        limit_from(|path| {
+        let files = [&[("/proc/self/cgroup", groups)], files].concat();
+        limit_from(mounts, |path| {
             files.iter().find(|(name, _)| path == Path::new(name)).map(|(_, text)| (*text).into())
         })
     }

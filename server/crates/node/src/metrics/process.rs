@@ -1,7 +1,5 @@
 //! What the operating system and the allocator know about this process.
 
-use std::sync::OnceLock;
-
 use carousel_commands::Now;
 use carousel_runtime::cgroup;
 
@@ -110,12 +108,9 @@ pub fn allocator_report() -> String {
     String::from_utf8_lossy(&text).into_owned()
 }
 
-/// Bytes of memory that the process may use: the machine's, or its cgroup's limit if that is lower.
+/// Bytes of memory that the process may use now: the machine's, or its cgroup's limit if that is lower.
 pub fn total_memory_bytes() -> u64 {
-    static TOTAL: OnceLock<u64> = OnceLock::new();
-    *TOTAL.get_or_init(|| {
-        machine_memory_bytes().into_iter().chain(cgroup::memory_limit_bytes()).min().unwrap_or(0)
-    })
+    machine_memory_bytes().into_iter().chain(cgroup::memory_limit_bytes()).min().unwrap_or(0)
 }
 
 /// Bytes that an ordinary user can still write to the file system of `dir`. `None` if it reports no size.

@@ -80,7 +80,7 @@ pub struct BridgeArgs {
     #[arg(long, value_name = "HOST:PORT", conflicts_with_all = NOT_FINISH)]
     pub without: Vec<String>,
 
-    /// With --finish: trust the replicas' acknowledgements, if this machine cannot ask them for INFO
+    /// With --finish: trust the followers' acknowledgements, and do not check them for errors, Sentinel, limits or incomplete indexes
     #[arg(long, conflicts_with_all = NOT_FINISH)]
     pub no_check: bool,
 
@@ -134,7 +134,7 @@ fn parse_backlog(text: &str) -> Result<u64, &'static str> {
 }
 
 #[derive(Debug, Args)]
-#[command(next_help_heading = "Access to the target of --to, and to replicas for the check of --finish")]
+#[command(next_help_heading = "Access to the target of --to, and to replicas for their checks")]
 pub struct FollowerAccess {
     /// ACL user, instead of `default`
     #[arg(long, value_name = "NAME")]

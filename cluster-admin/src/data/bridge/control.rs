@@ -6,6 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{UnixListener, UnixStream};
@@ -13,6 +14,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::Bridge;
 use super::directory::Directory;
+use super::fitness::Check;
 use super::progress::Report;
 use super::worker::Job;
 
@@ -36,10 +38,23 @@ pub enum Request {
     Finish {
         stopped_by: Option<u64>,
     },
+    /// Replies with the cluster's size of each index that the followers get.
+    IndexSizes,
+    /// Replies with the longest value that the followers have.
+    LongestValue {
+        patience: Duration,
+    },
+    /// Replies with the findings at the target of `--to`.
+    CheckTarget(Check),
 }
 
-/// Sends a request to the bridge that runs in `directory`.
-pub async fn ask(directory: &Path, request: &Request) -> Result<Report> {
+/// The reply to an unknown request. Released bridges send this text, so it must not change.
+#[derive(Debug, thiserror::Error)]
+#[error("the running bridge is of another version")]
+pub struct OtherVersion;
+
+/// Sends a request to the bridge that runs in `directory`. The reply is a [`Report`], unless the request names another.
+pub async fn ask<T: DeserializeOwned>(directory: &Path, request: &Request) -> Result<T> {
     let exchange = async {
         let connected = UnixStream::connect(directory.join(SOCKET)).await;
         let mut socket = connected
@@ -48,11 +63,16 @@ pub async fn ask(directory: &Path, request: &Request) -> Result<Report> {
         socket.shutdown().await?;
         let mut reply = Vec::new();
         socket.read_to_end(&mut reply).await?;
-        let reply: Result<Report, String> =
+        let reply: Result<T, String> =
             serde_json::from_slice(&reply).map_err(|_| anyhow!("the bridge has stopped: see its output"))?;
-        reply.map_err(anyhow::Error::msg)
+        reply.map_err(
+            |text| if text == OtherVersion.to_string() { OtherVersion.into() } else { anyhow!(text) },
+        )
     };
-    let waits = if let Request::CatchUp { patience, .. } = request { *patience } else { Duration::ZERO };
+    let waits = match request {
+        Request::CatchUp { patience, .. } | Request::LongestValue { patience } => *patience,
+        _ => Duration::ZERO,
+    };
     timeout(waits.saturating_add(REPLY_PATIENCE), exchange)
         .await
         .map_err(|_| anyhow!("the bridge does not answer"))?
@@ -80,19 +100,30 @@ pub(super) async fn serve(listener: UnixListener, bridge: Bridge) {
 async fn answer(mut socket: UnixStream, bridge: Bridge) -> Result<()> {
     let mut request = Vec::new();
     (&mut socket).take(REQUEST_BYTES_MAX).read_to_end(&mut request).await?;
-    let result = match serde_json::from_slice(&request) {
-        Ok(Request::Status) => Ok(None),
-        Ok(Request::CatchUp { patience, without }) => catch_up(&bridge, patience, &without).await.map(Some),
+    let report = |keys_min| Report {
+        keys_min,
+        warnings: bridge.warnings.borrow().clone(),
+        ..bridge.progress.borrow().report()
+    };
+    let reply = match serde_json::from_slice(&request) {
+        Ok(Request::Status) => encode(Ok(report(None))),
+        Ok(Request::CatchUp { patience, without }) => {
+            encode(catch_up(&bridge, patience, &without).await.map(|keys_min| report(Some(keys_min))))
+        }
         Ok(Request::Finish { stopped_by }) => {
             bridge.jobs.send(Job::Finish { stopped_by }).await?;
             std::future::pending().await
         }
-        Err(_) => Err(anyhow!("the running bridge is of another version")),
-    };
-    let reply = result
-        .map(|keys_min| Report { keys_min, ..bridge.progress.borrow().report() })
-        .map_err(|error| format!("{error:#}"));
-    Ok(socket.write_all(&serde_json::to_vec(&reply)?).await?)
+        Ok(Request::IndexSizes) => encode(Ok(bridge.facts.index_sizes().await)),
+        Ok(Request::LongestValue { .. }) => encode(bridge.ask_worker(Job::LongestValue).await),
+        Ok(Request::CheckTarget(check)) => encode(bridge.facts.check_target(&check).await),
+        Err(_) => encode::<()>(Err(OtherVersion.into())),
+    }?;
+    Ok(socket.write_all(&reply).await?)
+}
+
+fn encode<T: Serialize>(reply: Result<T>) -> serde_json::Result<Vec<u8>> {
+    serde_json::to_vec(&reply.map_err(|error| format!("{error:#}")))
 }
 
 async fn catch_up(bridge: &Bridge, patience: Duration, without: &[String]) -> Result<u64> {

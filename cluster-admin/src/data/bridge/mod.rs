@@ -8,6 +8,7 @@
 //! | `--listen` | [`primary`] |
 //! | `--to` | [`to`] |
 //! | what the followers have, and what survives a restart | [`progress`], [`directory`] |
+//! | whether the followers can work as primaries | [`fitness`] |
 //! | `--status` and `--finish`, in the bridge and in their own process | [`control`], [`finish`] |
 
 mod args;
@@ -15,6 +16,7 @@ mod control;
 mod definitions;
 mod directory;
 mod finish;
+mod fitness;
 mod key_set;
 mod mirror;
 mod primary;
@@ -24,11 +26,14 @@ mod to;
 mod translate;
 mod worker;
 
+use std::sync::Arc;
+
 use anyhow::{Result, ensure};
 use tokio::sync::{mpsc, watch};
 
 pub use self::args::BridgeArgs;
 use self::directory::Directory;
+use self::fitness::Facts;
 use self::mirror::Rules;
 use self::primary::{Listener, Stream};
 use self::progress::Progress;
@@ -46,6 +51,9 @@ use crate::{Format, Verdict};
 struct Bridge {
     progress: watch::Sender<Progress>,
     jobs: mpsc::Sender<Job>,
+    facts: Arc<Facts>,
+    /// The latest findings of [`fitness`].
+    warnings: watch::Sender<Vec<String>>,
 }
 
 /// `cluster-admin bridge`.
@@ -96,7 +104,13 @@ async fn serve(node: &Target, args: &BridgeArgs) -> Result<Verdict> {
         }
     };
     let (jobs, queue) = mpsc::channel(1);
-    let bridge = Bridge { progress: watch::Sender::new(progress), jobs };
+    let destination = match &outlet {
+        Outlet::Target(target) => Some(target.destination.clone()),
+        Outlet::Replicas(_) => None,
+    };
+    let facts = Arc::new(Facts::new(source.nodes().to_vec(), destination, rules.abilities));
+    let bridge =
+        Bridge { progress: watch::Sender::new(progress), jobs, facts, warnings: watch::Sender::default() };
     if let (Some(listener), Outlet::Replicas(stream)) = (listener, &outlet) {
         tokio::spawn(listener.serve(bridge.clone(), stream.backlog(), rules.abilities.flavour));
     }
@@ -106,6 +120,7 @@ async fn serve(node: &Target, args: &BridgeArgs) -> Result<Verdict> {
         tokio::select! {
             ended = worker => ended?,
             error = source.read(&bridge) => Err(error),
+            never = fitness::watch(args, &bridge) => match never {},
         }
     }))
     .await?;

@@ -6,6 +6,7 @@ use anyhow::{Context as _, Result, anyhow, ensure};
 use carousel_client::feed::FeedError;
 use carousel_protocol::SlotId;
 use carousel_protocol::feed::Positions;
+use carousel_runtime::cgroup;
 use tokio::time::Instant;
 
 use super::Bridge;
@@ -22,6 +23,7 @@ use crate::progress_bar::{ProgressBar, Work};
 pub struct Source {
     capture: Capture,
     id: String,
+    nodes: Vec<Target>,
     directory: PathBuf,
 }
 
@@ -50,11 +52,18 @@ impl Source {
         check_memory(&cluster).await?;
         let mut capture = Capture::open(node, Purpose::Bridge, None, 0).await?;
         capture.held = held;
-        Ok(Self { capture, id: cluster.sources.id, directory: directory.path().to_owned() })
+        let members = cluster.sources.nodes.keys().filter_map(|member| Some(node.at(member.parse().ok()?)));
+        let nodes = std::iter::once(node.clone()).chain(members).collect();
+        Ok(Self { capture, id: cluster.sources.id, nodes, directory: directory.path().to_owned() })
     }
 
     pub fn id(&self) -> &str {
         &self.id
+    }
+
+    /// The node that the user has named, and then the members at the start.
+    pub fn nodes(&self) -> &[Target] {
+        &self.nodes
     }
 
     /// Gives the worker moments until the cluster fails for good.
@@ -74,6 +83,7 @@ impl Source {
                 Err(error) => return explain(error, &self.directory),
             };
             bridge.progress.send_modify(|progress| progress.read_at = Some(Instant::now()));
+            bridge.facts.set_indexes(&moment.definitions.indexes);
             if let Ok(place) = bridge.jobs.try_reserve() {
                 let changes = std::mem::replace(&mut changes, Collected::new(&self.directory));
                 let stamp = Stamp { unix_ms: moment.unix_ms, includes: due };
@@ -116,10 +126,10 @@ async fn check_memory(cluster: &Cluster) -> Result<()> {
 
 /// The machine's free memory, or the limit of the container if that is lower. `None` on other systems than Linux.
 fn available_bytes() -> Option<u64> {
-    let number_after = |path: &str, label: &str| {
-        let text = std::fs::read_to_string(path).ok()?;
-        text.split_once(label)?.1.split_whitespace().next()?.parse::<u64>().ok()
+    let free = || {
+        let text = std::fs::read_to_string("/proc/meminfo").ok()?;
+        let kib: u64 = text.split_once("MemAvailable:")?.1.split_whitespace().next()?.parse().ok()?;
+        Some(kib << 10)
     };
-    let free = number_after("/proc/meminfo", "MemAvailable:")? << 10;
-    Some(number_after("/sys/fs/cgroup/memory.max", "").map_or(free, |limit| limit.min(free)))
+    free().into_iter().chain(cgroup::memory_limit_bytes()).min()
 }

@@ -34,6 +34,7 @@ use carousel_store::rdb::file::{FileError, FileFault};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::LocalSet;
 
+pub(super) use self::indexes::definition::property as index_property;
 pub use args::ImportArgs;
 
 use crate::connect::ask::Target;

@@ -274,6 +274,11 @@ impl Destination {
         }
     }
 
+    /// The nodes that led a slot when the slot map was last read.
+    pub fn primaries(&self) -> Vec<Target> {
+        self.routes().primaries.iter().map(|node| self.at(node)).collect()
+    }
+
     /// For each primary, one of its slots.
     pub fn slot_of_each_primary(&self) -> Vec<SlotId> {
         let routes = self.routes();

@@ -17,7 +17,7 @@ use crate::data::loader::{Destination, unix_ms};
 
 /// A target whose data the bridge may replace.
 pub struct RedisTarget {
-    destination: Destination,
+    pub destination: Destination,
     may_replace: bool,
     pub rules: Rules,
 }

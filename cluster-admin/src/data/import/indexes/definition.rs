@@ -13,7 +13,7 @@ const DEFAULTS: [(&str, &str); 4] = [
 ];
 
 /// The value of a name in a flat list of names and values.
-pub(super) fn property<'a>(list: &'a Reply, name: &str) -> Option<&'a Reply> {
+pub fn property<'a>(list: &'a Reply, name: &str) -> Option<&'a Reply> {
     let pairs = list.as_array()?.as_chunks().0;
     pairs.iter().find(|[found, _]| found.as_str() == Some(name)).map(|[_, value]| value)
 }

@@ -2,7 +2,7 @@
 //!
 //! Only definitions are copied. The target indexes its keys itself.
 
-mod definition;
+pub(super) mod definition;
 mod read;
 
 use std::cell::{Cell, RefCell};

@@ -24,7 +24,7 @@ impl Command {
             Self::DropIndex(name) => vec![b"FT.DROPINDEX", name.as_bytes()],
             Self::CreateIndex(index) => {
                 let mut args = vec![b"FT.CREATE", index.name.as_bytes()];
-                args.extend(index.arguments.iter().map(String::as_bytes));
+                args.extend(super::fitness::arguments_with_scan(index));
                 args
             }
             Self::AddAlias { alias, index } => vec![b"FT.ALIASADD", alias.as_bytes(), index.as_bytes()],

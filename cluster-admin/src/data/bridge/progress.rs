@@ -185,6 +185,7 @@ impl Progress {
             problem: self
                 .absence(&[])
                 .or_else(|| self.delay(Instant::now().checked_sub(STALLED_AFTER)?, &[])),
+            warnings: Vec::new(),
             keys_min: None,
             left_out: self.left_out.clone(),
         }
@@ -210,6 +211,9 @@ pub struct Report {
     pub replication_id: Option<String>,
     pub followers: Vec<FollowerReport>,
     pub problem: Option<String>,
+    /// Why a follower may not work as a primary.
+    #[serde(default)]
+    pub warnings: Vec<String>,
     /// After a wait for the followers: how many keys each must have at least.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub keys_min: Option<u64>,
@@ -246,6 +250,7 @@ impl Report {
         if let Some(problem) = &self.problem {
             format.text(format!("PROBLEM: {problem}"));
         }
+        self.warnings.iter().for_each(|warning| format.text(format!("warning: {warning}")));
         let LeftOut { keys_left_out, left_out, indexes_left_out } = &self.left_out;
         format.notes(indexes_left_out);
         if *keys_left_out > 0 {

@@ -4,6 +4,7 @@ use anyhow::{Context as _, Result, anyhow};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::directory::{Directory, Finished};
+use super::fitness::LongestValue;
 use super::mirror::{Mirror, Rules};
 use super::primary::{Snapshot, Stream};
 use super::progress::{LinkId, Progress, Stamp};
@@ -33,6 +34,7 @@ pub enum Job {
     },
     /// Fails if the target of `--to` differs from the mirror. Returns how many keys each follower must have at least.
     Check(Answer<u64>),
+    LongestValue(Answer<LongestValue>),
     Finish {
         stopped_by: Option<u64>,
     },
@@ -104,6 +106,7 @@ impl Worker {
                     writer.inspect(&self.mirror, &mut self.directory)?;
                     _ = answer.send(writer.compare_counts(&self.mirror));
                 }
+                (Job::LongestValue(answer), _) => _ = answer.send(Ok(LongestValue::of(&self.mirror))),
                 (Job::Finish { stopped_by }, _) => {
                     let left_out = self.progress.borrow().left_out.clone();
                     self.directory

@@ -144,10 +144,10 @@ def test_all_types_are_exact_after_gaps_under_writes(tmp_path, mode):
 
 
 @pytest.mark.parametrize(
-    ("mode", "spare_mb"), [("standalone", 10), ("standalone", -5), pytest.param("sharded", -5, marks=LONG)]
+    ("mode", "limit"), [("standalone", "56mb"), ("standalone", "38mb"), pytest.param("sharded", "38mb", marks=LONG)]
 )
-def test_a_standby_without_memory_for_both_copies_is_overwritten_in_place(tmp_path, mode, spare_mb):
-    """Without spare memory, the standby is above its limit until it has deleted what the source no longer has."""
+def test_a_standby_without_memory_for_both_copies_is_overwritten_in_place(tmp_path, mode, limit):
+    """The standby holds 45 MB. With the lower limit, it is full until it has deleted what the source no longer has."""
     node, standby = cluster_node(tmp_path, mode), cluster_node(tmp_path, mode)
     kept, gone, new = names("kept", 2000), names("gone", 2500), names("new", 200)
     fill(node, kept + gone, "a" * 10_000)
@@ -155,7 +155,7 @@ def test_a_standby_without_memory_for_both_copies_is_overwritten_in_place(tmp_pa
         follower.says("follows")
         with never_missing(standby, kept[::40]):
             with stalled(follower):
-                proxy(standby).config_set("maxmemory", proxy(standby).info()["used_memory"] + (spare_mb << 20))
+                proxy(standby).config_set("maxmemory", limit)
                 proxy(node).delete(*gone)
                 fill(node, kept + new, "b" * 10_000)
             follower.says(GAP)

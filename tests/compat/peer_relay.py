@@ -10,7 +10,7 @@ from collections import defaultdict
 from contextlib import ExitStack, closing, contextmanager, suppress
 
 import harness
-from ports import ask
+from ports import Client
 
 #: Variants of `Hello`.
 CALLS, PROXY, REPLICATION = 0, 2, 3
@@ -181,9 +181,14 @@ class Relay:
             self.links.remove(link)
 
 
+def id_of(node):
+    with Client(node.port) as client:
+        return client.pipeline(["CLIENT", "FORWARD", "CLUSTER"], ["CLUSTER", "MYID"])[1]
+
+
 def links(kind, dialler, *listeners):
     """The open links of one kind from a node to others."""
-    node_id = bytes.fromhex(ask(dialler.port, "CLUSTER", "MYID"))
+    node_id = bytes.fromhex(id_of(dialler))
     accepted = [link for node in listeners for link in node.relay.links.copy()]
     found = [link for link in accepted if link.hello[0] == kind and link.hello[DIALLER] == node_id]
     assert found, f"{dialler.name} has no link of kind {kind}"
@@ -206,7 +211,7 @@ def cut(node, *others):
     with ExitStack() as stack:
         for other in others:
             for dialler, listener in ((node, other), (other, node)):
-                stack.enter_context(listener.relay.blocking(ask(dialler.port, "CLUSTER", "MYID")))
+                stack.enter_context(listener.relay.blocking(id_of(dialler)))
         yield
 
 

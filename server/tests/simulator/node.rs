@@ -496,6 +496,7 @@ impl World {
         while seat.core.expire_sessions(now) {}
         while seat.core.shorten_histories(now) {}
         seat.core.upkeep().tick_replication(now);
+        seat.core.upkeep().tick_flushes(now);
         seat.core.upkeep().tick_feed(now);
         store::sweep(100);
         let output = seat.core.has_output();

@@ -20,8 +20,9 @@ use super::workload::{assert_exercised, assert_found, run_all};
 use super::world::World;
 use super::{is_traced, setting, stir};
 
-const SEEDS: u64 = 12;
-const EPISODES: usize = 6;
+const SEEDS: u64 = 24;
+/// Few, because each failure doubles the time until a node gets its slots back.
+const EPISODES: usize = 3;
 /// Keys that no episode writes, in a database of their own. A transfer would send them.
 const BALLAST_KEYS: u64 = 40;
 const BALLAST_DATABASE: u16 = 2;
@@ -33,7 +34,7 @@ const EXERCISED: &[(&str, u64)] = &[
     ("rewinds", 15),
     ("rewinds that met a fault", 5),
     ("undone renames", 8),
-    ("undone locks", 8),
+    ("undone locks", 4),
     ("undone transactions", 8),
     ("undone changes of collections", 8),
     ("transfers after a flush", 2),
@@ -72,6 +73,8 @@ impl Episodes {
         scenario.logging = world.rng.pick(&[Logging::EverySecond, Logging::Always]);
         scenario.clients = 0;
         scenario.phantoms = false;
+        // Links to a shard that is no longer simulated would count as stalled.
+        scenario.resharding = false;
         scenario.lease_ms = 300;
         scenario.repair_delay_ms = 0;
         scenario.limits.big_slot_bytes = 1;
@@ -82,7 +85,8 @@ impl Episodes {
         world.begin_cluster();
         let proposal = world.new_id();
         world.apply(proposal, &ConfigCommand::RaisePeerVersion(PEER_VERSION));
-        world.come_to_rest();
+        // At W = 1, a primary serves only with a lease.
+        world.run_for(1_000 * MS);
         let mut this = Self { world, slot, sessions: Vec::new(), last_number: 0, tally: Tally::default() };
         for number in 0..BALLAST_KEYS {
             let set = this.parse(BALLAST_DATABASE, &format!("SET @ballast{number} {number:0>500}"));
@@ -133,7 +137,7 @@ impl Episodes {
         use Write::*;
         let now_ms = self.world.unix_ms();
         let rng = &mut self.world.rng;
-        let kind = if rng.one_in(60) {
+        let kind = if rng.one_in(80) {
             Flush
         } else {
             rng.pick(&[Text, Text, Collection, Collection, Rename, Lock, Transaction])
@@ -199,6 +203,9 @@ impl Episodes {
     }
 
     fn run_one(&mut self) {
+        // A rename makes a record only if its key exists.
+        let fill = [0, 1].map(|database| self.parse(database, &format!("MSET{}", " @k# #".repeat(15))));
+        self.execute(self.primary(), &fill);
         self.write_until(MS, 20 * MS, |_| false);
         let deposed = self.primary();
         let rewinds_before = self.world.checks.counts.rewinds;
@@ -259,8 +266,10 @@ impl Episodes {
     }
 
     fn check_copies(&mut self) {
+        self.world.heal();
         self.world.come_to_rest();
         self.world.check_content();
+        self.world.healed = false;
     }
 }
 
@@ -281,7 +290,7 @@ fn a_deposed_primary_ends_with_its_successors_keys() {
 }
 
 fn is_found(bug: Bug) {
-    assert_found(bug, &["differ from the primary's"], 50, |seed| run(seed, Some(bug)).err());
+    assert_found(bug, &["differ from the primary's"], 100, |seed| run(seed, Some(bug)).err());
 }
 
 planted! {

@@ -6,6 +6,7 @@ mod backup;
 mod fixture;
 mod manifest;
 mod nodes;
+mod rewind;
 
 use fixture::Fixture;
 use manifest::{Entry, Kind};

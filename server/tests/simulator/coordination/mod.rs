@@ -143,7 +143,6 @@ fn run(seed: u64, bug: Option<Bug>, print: bool) -> Result<(u64, Tally), Violati
         tally.add("crashes", counts.crashes);
         tally.add("partitions", counts.partitions);
         tally.add("hand-overs of slots", counts.hand_overs);
-        tally.add("rewinds", counts.rewinds);
         (world.trace.hash(), tally)
     })
 }

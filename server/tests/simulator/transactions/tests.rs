@@ -24,6 +24,7 @@ const EXERCISED: &[(&str, u64)] = &[
     ("crashes", 30),
     ("partitions", 180),
     ("hand-overs of slots", 40),
+    ("rewinds", 2),
     ("coordinators that died", 30),
     ("lost or late messages", 200),
     ("lost answers", 200),

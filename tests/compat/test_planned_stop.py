@@ -64,6 +64,28 @@ def test_a_job_whose_reply_is_on_its_way_reaches_its_worker(tmp_path, end):
         assert CUT_OFF not in leaving.log_path.read_text()
 
 
+def test_a_removed_node_completes_its_requests_across_slots(tmp_path):
+    cluster = harness.Cluster(tmp_path, shards=3).create(2, "--standalone")
+    staying, leaving = cluster.nodes[0], cluster.add()
+    cluster.settled()
+    harness.admin(staying, "database", "shard", "0")
+
+    def count_until_closed(worker):
+        """Returns the last count that the worker was told."""
+        script, count = "redis.call('INCR', KEYS[1]) return redis.call('INCR', KEYS[2])", 0
+        with Client(leaving.port) as client, suppress(ConnectionError):
+            for _ in range(100_000):
+                client.send(["EVAL", script, 2, f"first{worker}", f"second{worker}"])
+                reply = client.reply()
+                count = reply if isinstance(reply, int) else count
+        return count
+
+    with ThreadPoolExecutor(12) as pool:
+        counts = pool.map(count_until_closed, range(12))
+        harness.admin(staying, "remove-node", leaving.address, "--wait")
+        assert list(counts) == [int(ask(staying.port, "GET", f"first{worker}")) for worker in range(12)]
+
+
 @pytest.mark.parametrize("appendonly", [True, False], ids=["with a log", "with a checkpoint"])
 def test_a_client_that_keeps_sending_gets_the_reply_to_each_write(tmp_path, appendonly):
     node = harness.carousel(tmp_path, appendonly=appendonly, settings=["--save", "3600 1"]).start()

@@ -157,7 +157,8 @@ impl Proxy {
         let version = handle.node.map.version();
         routes.take_if(|(own, _)| *own != version);
         let new = || match handle.node.map() {
-            map if map.joined() => {
+            // A removed node still has to complete the transactions that it has begun.
+            map if map.joined() || map.has_left() => {
                 Routes::new(&map.state, (map.me, handle.id, handle.shard_count), &map.unreachable)
             }
             _ => Routes::alone(handle.shard_count),

@@ -166,6 +166,18 @@ def test_a_standby_without_memory_for_both_copies_is_overwritten_in_place(tmp_pa
     assert set(proxy(standby).mget(kept[::10] + new)) == {b"b" * 10_000}
 
 
+def test_a_user_who_may_not_read_the_standby_gets_a_warning_and_a_copy(tmp_path):
+    node, standby = cluster_node(tmp_path, "standalone"), cluster_node(tmp_path, "standalone")
+    proxy(standby).execute_command("ACL", "SETUSER", "default", "-carousel|readslot")
+    with Program(tmp_path, standby, "standby", "--from", node.address) as follower:
+        follower.says("follows")
+        with stalled(follower):
+            overflow_backlogs(node)
+            proxy(node).set("last", 1)
+        follower.says("+carousel|readslot")
+        eventually("it has the last key", lambda: proxy(standby).exists("last"))
+
+
 @LONG
 def test_an_interrupted_copy_of_a_large_database_keeps_all_keys(tmp_path):
     node, standby = cluster_node(tmp_path, "standalone"), cluster_node(tmp_path, "standalone")

@@ -101,12 +101,18 @@ def test_a_file_without_a_complete_command_is_refused(place, target):
         (command.replace(b"\r", b"") * 100, "LF instead of CRLF"),
         (command.replace(b"\r", b"") * 20_000, "LF instead of CRLF"),
         (command[:-3], "no complete command"),
-        (b"#TS:1\r\n", "no complete command"),
+        (b"#TS:1\r\n# a comment\r\n", "no complete command"),
         (encode(["MULTI"]) + command, "no complete command"),
     ]:
         path.write_bytes(content)
         code, _, error = run_import(target, "--aof", path, "--replace")
         assert code == 1 and cause in error and call(target, "KEYS", "*") == [b"own"]
+
+
+def test_a_file_with_only_timestamps_is_an_empty_database(place, target):
+    path = place / "appendonly.aof"
+    path.write_bytes(b"#TS:1798761600\r\n")
+    assert run_import(target, "--aof", path)[0] == 0
 
 
 def test_an_increment_may_be_cut_off_in_its_first_command_but_not_damaged(place, target):

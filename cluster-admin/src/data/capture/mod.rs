@@ -28,6 +28,7 @@ use self::moment::Cutter;
 pub use self::moment::{Definitions, Moment};
 use self::read::SlotRead;
 pub use self::read::read_slots;
+pub use self::walk::is_refusal;
 use self::walk::{Step, Walker, spread_order};
 use crate::connect::ask::Target;
 use crate::data::stall::{REPORT_AFTER, Stall};
@@ -188,7 +189,7 @@ impl Capture {
     /// The source refuses one. A failure that may pass is no error.
     pub async fn check_access(&self) -> Result<()> {
         let slot = SlotId::new(0).expect("the first slot");
-        if let Some(refusal) = self.walker.step(slot, 0).await.err().filter(walk::is_refusal) {
+        if let Some(refusal) = self.walker.step(slot, 0).await.err().filter(is_refusal) {
             return Err(refusal);
         }
         match self.cutter.take(self.feed.as_ref().map(Feed::addresses)).await {
@@ -452,7 +453,7 @@ impl Capture {
         let step = match step {
             Err(error)
                 if matches!(self.purpose, Purpose::Backup(_) | Purpose::EachSlot(_))
-                    || walk::is_refusal(&error) =>
+                    || is_refusal(&error) =>
             {
                 return Err(error);
             }

@@ -158,7 +158,7 @@ impl Walker {
 }
 
 /// Whether a step has failed for a reason that waiting does not mend.
-pub(super) fn is_refusal(error: &anyhow::Error) -> bool {
+pub fn is_refusal(error: &anyhow::Error) -> bool {
     matches!(error.downcast_ref(), Some(ClientError::Refused { text, .. }) if Code::of(text) == Code::NoPerm)
 }
 

@@ -40,10 +40,11 @@ pub(super) fn replay(paths: &[PathBuf]) -> Result<Replayed> {
     let mut first_with_bytes = None;
     for (path, file) in paths.iter().zip(files) {
         let name = path.display();
-        if file.metadata().with_context(|| name.to_string())?.len() > 0 {
+        let bytes = file.metadata().with_context(|| name.to_string())?.len();
+        let ending = read_file(file, &mut replay).with_context(|| name.to_string())?;
+        if bytes > ending.timestamp_bytes {
             first_with_bytes.get_or_insert(path);
         }
-        let ending = read_file(file, &mut replay).with_context(|| name.to_string())?;
         has_content |= ending.has_content;
         let Some(offset) = ending.unfinished_at else { continue };
         ensure!(
@@ -73,6 +74,8 @@ pub(super) fn replay(paths: &[PathBuf]) -> Result<Replayed> {
 struct Ending {
     /// It had a dump, or a complete command or transaction.
     has_content: bool,
+    /// The length of its timestamp annotations. The files of an empty Redis may have nothing else.
+    timestamp_bytes: u64,
     /// The offset of an unfinished command or transaction.
     unfinished_at: Option<u64>,
 }
@@ -98,7 +101,7 @@ fn read_file(file: File, replay: &mut Replay) -> Result<Ending> {
         let Some(command) = commands.next()? else {
             let unfinished_at =
                 transaction.map(|(at, _)| at).or(commands.has_rest().then_some(commands.offset));
-            return Ok(Ending { has_content, unfinished_at });
+            return Ok(Ending { has_content, timestamp_bytes: commands.timestamp_bytes, unfinished_at });
         };
         let mut run =
             |command: &[Vec<u8>]| replay.command(command).with_context(|| format!("at offset {at}"));
@@ -123,12 +126,20 @@ struct Commands<R> {
     /// Where the next command begins, in `bytes` and in the file.
     start: usize,
     offset: u64,
+    timestamp_bytes: u64,
 }
 
 impl<R: Read> Commands<R> {
     fn new(input: R, offset: u64) -> Self {
         let limits = Limits { bulk_bytes_max: i32::MAX as usize, ..Limits::default() };
-        Self { input, parser: RequestParser::new(limits), bytes: Vec::new(), start: 0, offset }
+        Self {
+            input,
+            parser: RequestParser::new(limits),
+            bytes: Vec::new(),
+            start: 0,
+            offset,
+            timestamp_bytes: 0,
+        }
     }
 
     fn has_rest(&self) -> bool {
@@ -154,6 +165,11 @@ impl<R: Read> Commands<R> {
             match rest.first() {
                 // An annotation, such as a timestamp.
                 Some(b'#') if let Some(end) = rest.iter().position(|byte| *byte == b'\n') => {
+                    if let [b'#', b'T', b'S', b':', seconds @ .., b'\r'] = &rest[..end]
+                        && parse_i64(seconds).is_some()
+                    {
+                        self.timestamp_bytes += end as u64 + 1;
+                    }
                     self.advance(end + 1);
                     continue;
                 }

@@ -14,7 +14,11 @@ use tokio::sync::oneshot;
 
 use crate::connect::ask::Target;
 use crate::data::backup::spool::{PARTITION_BYTES, Placement, Spool};
-use crate::data::capture::{Collected, Sink as _, read_slots};
+use crate::data::capture::{Collected, Sink as _, is_refusal, read_slots};
+use crate::say;
+
+const NO_READ_PERMISSION: &str = "warning: slots are emptied before they are copied again, so keys may be missing meanwhile. \
+    To prevent that, give this command's user on the standby +carousel|readslot";
 
 /// What brings a standby to a moment.
 pub(super) struct Changes {
@@ -29,14 +33,20 @@ impl Changes {
         Self { shrinking: None, rest: read }
     }
 
-    /// Changes that empty no slot. Nothing else may change the standby until they are applied.
+    /// Changes that empty no slot, if the user may read the standby. Nothing else may change it until they are applied.
     pub(super) async fn in_place(read: Collected, standby: &Target) -> Result<Self> {
         let walked: Vec<_> = SlotId::all().filter(|slot| read.is_reset(*slot)).collect();
         if walked.is_empty() {
             return Ok(Self::replacing(read));
         }
         let mut held = Collected::new(read.directory());
-        Box::pin(read_slots(standby, &walked, &mut held)).await.context("cannot read the standby's keys")?;
+        match Box::pin(read_slots(standby, &walked, &mut held)).await {
+            Err(error) if is_refusal(&error) => {
+                say(NO_READ_PERMISSION);
+                return Ok(Self::replacing(read));
+            }
+            result => result.context("cannot read the standby's keys")?,
+        }
         // This can take minutes, in which the feed must be read and a signal must end the process.
         let (answer, answered) = oneshot::channel();
         let work = move || _ = answer.send(compare(held, read, PARTITION_BYTES));

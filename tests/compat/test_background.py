@@ -4,6 +4,7 @@ import contextlib
 import re
 
 import harness
+from deployment import primary_of
 from harness import eventually
 from monitoring import fetch
 from ports import ask, info
@@ -71,6 +72,18 @@ def test_the_status_and_the_metrics_say_what_limits_a_move():
         cluster.settled(balanced=True)
         assert "move_pace" not in cluster.status()
         assert metric(first, "carousel_background_seconds_total") > 0
+
+
+def test_a_move_gives_way_to_the_clients_of_other_nodes():
+    with harness.Cluster() as cluster:
+        cluster.create(3, "--standalone")
+        primary, entry = primary_of(cluster), cluster.add()
+        harness.run_tool(f"redis-benchmark -p {primary.port} -t set -r {10**9} -n 200000 -P 100 -c 2 -q".split())
+        argv = ["redis-cli", "-p", entry.port, "-r", 50_000, "-i", 0.001, "GET", "key"]
+        with harness.Process("reader", 0, entry.directory.parent / "reader", argv) as reader:
+            reader.spawn()
+            ask(entry.port, "CAROUSEL", "REMOVENODE", primary.address)
+            eventually("the pace", lambda: cluster.status(entry).get("move_pace", {}).get("limited_by") == "clients")
 
 
 def test_the_time_of_a_parked_request_is_counted():

@@ -250,7 +250,11 @@ pub(super) async fn accept(proxy: Rc<Proxy>, hello: ShardLinkHello, socket: Sock
     out.send(0, &());
     let take = |number, body: &[u8]| {
         let out = out.clone();
-        match postcard::from_bytes(body).ok()? {
+        let call = postcard::from_bytes(body).ok()?;
+        if matches!(call, Call::Batch(_) | Call::Steps { .. } | Call::Search(_)) {
+            handle.metrics.relayed_calls.add(1);
+        }
+        match call {
             _ if is_fenced.is_set() => {}
             Call::Cancel => drop(awaits.borrow_mut().remove(&number)),
             Call::Batch(_) if handle.node.ignores_relayed.load(Ordering::Relaxed) => {}

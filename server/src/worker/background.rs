@@ -178,9 +178,10 @@ impl ShardHandle {
         self.metrics.commands.get() + self.core.borrow().stats().live_records()
     }
 
-    /// The clients of all threads count, because any thread may need this shard or its processor.
+    /// The clients of all threads count, because any thread may need this shard or its processor. So do those of other nodes:
+    /// the primary of an unsharded database may have no others.
     fn look_for_clients(&self, now_ns: u64) -> bool {
-        let own = self.requests_so_far();
+        let own = self.requests_so_far() + self.metrics.relayed_calls.get();
         let new = own.saturating_sub(self.background.posted_requests.replace(own));
         let requests = self.core.shared().requests.fetch_add(new, Relaxed) + new;
         let (began_ns, requests_then) = self.background.window.get();

@@ -286,6 +286,8 @@ metrics! {
         turn_ns,
         /// Keys sent in transfers of slots.
         transfer_keys,
+        /// Calls that other nodes have made for their clients. The commands in them are counted there.
+        relayed_calls,
         /// Bytes sent in transfers of slots.
         transfer_bytes,
         /// Nanoseconds that batches of replies waited for their commit.

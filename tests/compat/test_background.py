@@ -78,7 +78,7 @@ def test_a_move_gives_way_to_the_clients_of_other_nodes():
     with harness.Cluster() as cluster:
         cluster.create(3, "--standalone")
         primary, entry = primary_of(cluster), cluster.add()
-        harness.run_tool(f"redis-benchmark -p {primary.port} -t set -r {10**9} -n 200000 -P 100 -c 2 -q".split())
+        harness.run_tool(f"redis-benchmark -p {entry.port} -t set -r {10**9} -n 200000 -P 100 -c 2 -q".split())
         argv = ["redis-cli", "-p", entry.port, "-r", 50_000, "-i", 0.001, "GET", "key"]
         with harness.Process("reader", 0, entry.directory.parent / "reader", argv) as reader:
             reader.spawn()

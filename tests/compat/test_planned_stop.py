@@ -82,8 +82,10 @@ def test_a_removed_node_completes_its_requests_across_slots(tmp_path):
 
     with ThreadPoolExecutor(12) as pool:
         counts = pool.map(count_until_closed, range(12))
+        keys = [f"first{worker}" for worker in range(12)]
+        eventually("all workers count", lambda: ask(staying.port, "EXISTS", *keys) == len(keys))
         harness.admin(staying, "remove-node", leaving.address, "--wait")
-        assert list(counts) == [int(ask(staying.port, "GET", f"first{worker}")) for worker in range(12)]
+        assert list(counts) == [int(ask(staying.port, "GET", key)) for key in keys]
 
 
 @pytest.mark.parametrize("appendonly", [True, False], ids=["with a log", "with a checkpoint"])

@@ -1,7 +1,8 @@
 //! What goes out: replies of a server, requests of a client. Everything appends to a byte vector.
 
+use super::double::DoubleText;
 use super::error::ProtocolError;
-use super::number::{I64_TEXT_BYTES_MAX, write_head, write_i64};
+use super::number::{Decimal, I64_TEXT_BYTES_MAX, write_head, write_i64};
 
 /// The protocol version that a connection speaks; `HELLO` switches it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -124,9 +125,7 @@ impl<'a> ReplyWriter<'a> {
 
     /// An integer as a bulk string.
     pub fn bulk_integer(&mut self, value: i64) {
-        let mut text = Vec::with_capacity(I64_TEXT_BYTES_MAX);
-        write_i64(&mut text, value);
-        self.bulk(&text);
+        self.bulk(&Decimal::new(value));
     }
 
     /// No value: `$-1` in RESP2, `_` in RESP3.
@@ -179,10 +178,18 @@ impl<'a> ReplyWriter<'a> {
         }
     }
 
-    /// A double: its [text](double_text), in RESP2 as a bulk string.
+    /// A double: its [text](super::double_text), in RESP2 as a bulk string.
     #[inline]
     pub fn double(&mut self, value: f64) {
-        self.double_as(&double_text(value));
+        match self.version {
+            Version::Resp2 => self.bulk_double(value),
+            Version::Resp3 => self.line(b',', DoubleText::new(value).as_bytes()),
+        }
+    }
+
+    /// A double's [text](super::double_text) as a bulk string, in RESP3 too.
+    pub fn bulk_double(&mut self, value: f64) {
+        self.bulk(DoubleText::new(value).as_bytes());
     }
 
     /// A double that the caller has formatted.
@@ -226,52 +233,6 @@ impl<'a> ReplyWriter<'a> {
         self.out.extend(text.iter().map(|&byte| if matches!(byte, b'\r' | b'\n') { b' ' } else { byte }));
         self.out.extend_from_slice(b"\r\n");
     }
-}
-
-/// The text of a double in the replies of Redis 7.2 (`d2string`): all digits of whole numbers up to 2^62, and
-/// [`shortest_text`] of others.
-pub fn double_text(value: f64) -> String {
-    const WHOLE_MAX: f64 = (1u64 << 62) as f64;
-    let is_whole = value.fract() == 0.0 && value.abs() <= WHOLE_MAX;
-    // -0 keeps its sign, which no integer has.
-    if is_whole && value != 0.0 { (value as i64).to_string() } else { shortest_text(value) }
-}
-
-/// The shortest digits that read back as the same number, with an exponent where that is shorter, as `fpconv_dtoa` of
-/// Redis 7.2 writes them.
-pub fn shortest_text(value: f64) -> String {
-    if value.is_nan() {
-        return "nan".into();
-    }
-    if value.is_infinite() {
-        return if value > 0.0 { "inf".into() } else { "-inf".into() };
-    }
-    if value == 0.0 {
-        return format!("{value}"); // -0 keeps its sign.
-    }
-    // Shortest digits `d.ddd` and the exponent of the first one.
-    let scientific = format!("{:e}", value.abs());
-    let (mantissa, exponent) = scientific.split_once('e').expect("the exponent format has an exponent");
-    let digits = mantissa.replace('.', "");
-    let exponent: i32 = exponent.parse().expect("the exponent format has an integer exponent");
-    let count = digits.len() as i32;
-    // Power of ten of the last digit.
-    let scale = exponent - (count - 1);
-    let sign = if value < 0.0 { "-" } else { "" };
-    if scale >= 0 && exponent.abs() < count + 7 {
-        return format!("{sign}{digits}{}", "0".repeat(scale as usize));
-    }
-    if scale < 0 && (scale > -7 || exponent.abs() < 4) {
-        return if exponent < 0 {
-            format!("{sign}0.{}{digits}", "0".repeat((-exponent - 1) as usize))
-        } else {
-            let (whole, fraction) = digits.split_at(exponent as usize + 1);
-            format!("{sign}{whole}.{fraction}")
-        };
-    }
-    let (first, rest) = digits.split_at(1);
-    let point = if rest.is_empty() { "" } else { "." };
-    format!("{sign}{first}{point}{rest}e{exponent:+}")
 }
 
 /// Appends a request: an array of bulk strings, the command name first.

@@ -6,6 +6,7 @@
 //! except where a doc comment says otherwise.
 
 mod argv;
+mod double;
 mod encode;
 mod error;
 mod inline;
@@ -16,7 +17,8 @@ mod reply;
 mod tests;
 
 pub use argv::{ArgRange, Argv, ArgvIter};
-pub use encode::{ReplyWriter, Version, double_text, encode_request, shortest_text};
+pub use double::{double_text, shortest_text};
+pub use encode::{ReplyWriter, Version, encode_request};
 pub use error::ProtocolError;
 pub use inline::split_words;
 pub use parse::{ARG_BYTES_MIN, Limits, Parsed, RequestParser};

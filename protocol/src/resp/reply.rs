@@ -1,6 +1,6 @@
 //! Replies as a client reads them, owned.
 
-use super::encode::double_text;
+use super::double::double_text;
 use super::error::ProtocolError;
 use super::number::{parse_i64, write_head, write_i64};
 

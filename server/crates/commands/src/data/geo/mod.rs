@@ -5,6 +5,9 @@ mod grid;
 mod query;
 mod search;
 
+use std::fmt::Write as _;
+
+use arrayvec::ArrayString;
 use carousel_protocol::command_table::{CommandId, CommandSpec};
 use carousel_protocol::resp::{Argv, ReplyWriter};
 use carousel_store::SortedSetRef;
@@ -121,11 +124,18 @@ fn parse_unit_m(name: &[u8]) -> Result<f64, CommandError> {
 fn reply_point(reply: &mut ReplyWriter<'_>, point: Point) {
     reply.array(2);
     for degrees in [point.longitude, point.latitude] {
-        reply.double_as(format!("{degrees:.17}").trim_end_matches('0').trim_end_matches('.'));
+        reply.double_as(fixed_text(degrees, 17).trim_end_matches('0').trim_end_matches('.'));
     }
 }
 
 /// A distance is a string in RESP3 too.
 fn reply_distance(reply: &mut ReplyWriter<'_>, distance: f64) {
-    reply.bulk(format!("{distance:.4}").as_bytes());
+    reply.bulk(fixed_text(distance, 4).as_bytes());
+}
+
+fn fixed_text(value: f64, decimals: usize) -> ArrayString<40> {
+    let mut text = ArrayString::new();
+    write!(text, "{value:.decimals$}")
+        .expect("coordinates and distances on Earth have at most 9 whole digits");
+    text
 }

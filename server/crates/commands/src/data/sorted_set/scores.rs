@@ -1,6 +1,6 @@
 //! Commands on members that are named: their scores and ranks; and on all or any of them.
 
-use carousel_protocol::resp::{Argv, double_text};
+use carousel_protocol::resp::Argv;
 use carousel_store::{Item, SortedSet, SortedSetRef};
 
 use super::WithScores;
@@ -173,7 +173,7 @@ pub(crate) fn zscan(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     for (score, member) in found {
         exec.reply.bulk(member.as_bytes());
         // Text in RESP3 as well.
-        exec.reply.bulk(double_text(score).as_bytes());
+        exec.reply.bulk_double(score);
     }
     Ok(())
 }

@@ -9,8 +9,8 @@ use carousel_protocol::command_table::{CommandId, CommandSpec};
 use carousel_protocol::resp::Argv;
 use carousel_protocol::resp::number::parse_i64;
 
-use super::bitfield;
 use super::exec::{Exec, Outcome, integer};
+use super::{bitfield, kernels};
 use crate::error::CommandError;
 
 /// Runs a bitmap command.
@@ -133,13 +133,10 @@ fn count_ones(value: &[u8], bits: Range<usize>) -> u64 {
         return 0;
     }
     let (first, last) = (bits.start / 8, (bits.end - 1) / 8);
-    let (words, rest) = value[first..=last].as_chunks();
-    let in_words: u64 = words.iter().map(|word| u64::from(u64::from_ne_bytes(*word).count_ones())).sum();
-    let in_rest: u32 = rest.iter().map(|byte| byte.count_ones()).sum();
     // What the first and the last byte have outside of the range.
     let before = u32::from(value[first]) >> (8 - bits.start % 8);
     let after = u32::from(value[last]) & (0xFF >> ((bits.end - 1) % 8 + 1));
-    in_words + u64::from(in_rest) - u64::from(before.count_ones() + after.count_ones())
+    kernels::count_ones(&value[first..=last]) - u64::from(before.count_ones() + after.count_ones())
 }
 
 /// `BITPOS key 0|1 [start [end [BYTE | BIT]]]`
@@ -184,8 +181,8 @@ fn find_bit(value: &[u8], wanted: bool, bits: Range<usize>) -> Option<usize> {
     let first = bits.start / 8;
     let value = &value[..bits.end.div_ceil(8)];
     // Looked at through this, the wanted bits are ones.
-    let flip = if wanted { 0 } else { u64::MAX };
-    let head = (value[first] ^ flip as u8) & (0xFF >> (bits.start % 8));
+    let flip = if wanted { 0 } else { u8::MAX };
+    let head = (value[first] ^ flip) & (0xFF >> (bits.start % 8));
     let found = if head != 0 {
         Some(first * 8 + head.leading_zeros() as usize)
     } else {
@@ -195,18 +192,8 @@ fn find_bit(value: &[u8], wanted: bool, bits: Range<usize>) -> Option<usize> {
 }
 
 /// The first bit that is set in bytes of which `flip` inverts all bits or none.
-fn find_one(bytes: &[u8], flip: u64) -> Option<usize> {
-    let (words, rest) = bytes.as_chunks();
-    let in_words = words.iter().enumerate().find_map(|(n, word)| {
-        let word = u64::from_be_bytes(*word) ^ flip;
-        (word != 0).then(|| n * 64 + word.leading_zeros() as usize)
-    });
-    in_words.or_else(|| {
-        rest.iter().enumerate().find_map(|(n, byte)| {
-            let byte = byte ^ flip as u8;
-            (byte != 0).then(|| (words.len() * 8 + n) * 8 + byte.leading_zeros() as usize)
-        })
-    })
+fn find_one(bytes: &[u8], flip: u8) -> Option<usize> {
+    kernels::find_other(bytes, flip).map(|at| at * 8 + (bytes[at] ^ flip).leading_zeros() as usize)
 }
 
 /// An operation on the bits of several values.
@@ -247,16 +234,14 @@ impl Operation {
             result.resize(source.len(), 0);
         }
         let (common, rest) = result.split_at_mut(source.len());
-        // Loops as plain as these become vector instructions.
-        let pairs = common.iter_mut().zip(source);
         match self {
-            Self::Diff => pairs.for_each(|(byte, other)| *byte &= !other),
+            Self::Diff => kernels::combine(common, source, |byte, other| byte & !other),
             Self::And => {
-                pairs.for_each(|(byte, other)| *byte &= other);
+                kernels::combine(common, source, |byte, other| byte & other);
                 rest.fill(0);
             }
-            Self::Or => pairs.for_each(|(byte, other)| *byte |= other),
-            Self::Xor => pairs.for_each(|(byte, other)| *byte ^= other),
+            Self::Or => kernels::combine(common, source, |byte, other| byte | other),
+            Self::Xor => kernels::combine(common, source, |byte, other| byte ^ other),
             Self::Not | Self::Diff1 | Self::AndOr | Self::One => unreachable!("it is made of the others"),
         }
     }

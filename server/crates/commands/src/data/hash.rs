@@ -11,7 +11,7 @@ use super::exec::{Exec, Outcome, integer, view};
 use super::hash_expiry;
 use super::hash_expiry::Changes;
 use super::long_double::LongDouble;
-use super::pick::{PickCount, at_indices, pick_indices};
+use super::pick::{Cells, PickCount, pick_items};
 use super::scan::{self, ScanOptions, parse_scan_cursor};
 use crate::effect::{Effect, EffectSink, ItemsBuf};
 use crate::error::CommandError;
@@ -315,8 +315,8 @@ fn hrandfield(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     };
     match count {
         PickCount::Distinct(count) => {
-            let indices = pick_indices(count, hash.len(), &mut dice);
-            at_indices(hash.iter(), &indices).all(&mut write);
+            let cells = Cells { count: hash.cell_count(), get: |cell| hash.cell(cell) };
+            pick_items(count, (hash.iter(), hash.len()), &cells, &mut dice).into_iter().all(&mut write);
         }
         PickCount::Repeated(count) => {
             (0..count).all(|_| write(hash.random(dice.roll())));

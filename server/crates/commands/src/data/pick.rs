@@ -1,6 +1,6 @@
 //! Choosing items of a collection at random: HRANDFIELD, SRANDMEMBER, SPOP, ZRANDMEMBER.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use carousel_protocol::resp::ReplyWriter;
 
@@ -64,6 +64,47 @@ impl PickCount {
     }
 }
 
+/// Access to a collection's items in constant time. Each item is in exactly one cell, and other cells are empty.
+pub(super) struct Cells<F> {
+    /// 0 if the collection can only be walked.
+    pub(super) count: usize,
+    pub(super) get: F,
+}
+
+impl<T, F: Fn(usize) -> Option<T>> Cells<F> {
+    /// Draws cells until it has `count` of the `len` items. `None` if a walk is quicker.
+    fn sample(&self, count: usize, len: usize, dice: &mut Dice) -> Option<Vec<T>> {
+        /// A draw takes about as long as so many steps of a walk.
+        const STEPS_PER_DRAW: usize = 8;
+        let draws_max = len / STEPS_PER_DRAW;
+        let draws_expected = count.checked_mul(self.count)?.checked_div(len)?;
+        if self.count == 0 || draws_expected > draws_max / 2 {
+            return None;
+        }
+        let mut chosen = BTreeMap::new();
+        for _ in 0..draws_max {
+            if chosen.len() == count {
+                return Some(chosen.into_values().collect());
+            }
+            let cell = (dice.roll() % self.count as u64) as usize;
+            chosen.extend((self.get)(cell).map(|item| (cell, item)));
+        }
+        None
+    }
+}
+
+/// `count` different ones of `len` items, or all of them. Every such choice is equally likely.
+pub(super) fn pick_items<T>(
+    count: usize,
+    (items, len): (impl Iterator<Item = T>, usize),
+    cells: &Cells<impl Fn(usize) -> Option<T>>,
+    dice: &mut Dice,
+) -> Vec<T> {
+    cells
+        .sample(count, len, dice)
+        .unwrap_or_else(|| at_indices(items, &pick_indices(count, len, dice)).collect())
+}
+
 /// `count` different numbers below `len`, or all of them, ascending; every such choice is equally likely.
 pub(super) fn pick_indices(count: usize, len: usize, dice: &mut Dice) -> Vec<usize> {
     if count >= len {
@@ -101,6 +142,14 @@ mod tests {
         assert_eq!(repeated("-100000001"), Some((100_000_001, true)));
         assert_eq!(repeated("-9223372036854775807"), Some((i64::MAX as usize, false)));
         assert_eq!(repeated("-9223372036854775808"), None);
+    }
+
+    #[test]
+    fn a_few_items_of_many_are_picked_without_a_walk() {
+        let cells = Cells { count: 3 << 30, get: |cell: usize| cell.is_multiple_of(3).then_some(cell) };
+        let walk = std::iter::from_fn(|| panic!("the collection is walked"));
+        let picked = pick_items(10, (walk, 1 << 30), &cells, &mut Dice::new(1));
+        assert!(picked.len() == 10 && picked.is_sorted_by(|a, b| a < b));
     }
 
     #[test]

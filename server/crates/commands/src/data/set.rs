@@ -4,13 +4,15 @@ use std::collections::BTreeSet;
 
 use carousel_protocol::command_table::{CommandId, CommandSpec};
 use carousel_protocol::resp::Argv;
-use carousel_store::{Item, KeyHasher, SetRef, Table};
+use carousel_store::{Item, KeyHasher, SetRef};
 
 use super::exec::{Exec, Outcome, integer, view};
-use super::pick::{PickCount, at_indices, pick_indices};
+use super::member_map::MemberMap;
+use super::pick::{Cells, PickCount, pick_items};
 use super::scan::{self, ScanOptions, parse_scan_cursor};
 use crate::effect::{Effect, ItemsBuf};
 use crate::error::CommandError;
+use crate::keyspace::dice::Dice;
 use crate::keyspace::tables::KeyAt;
 
 /// Runs a set command.
@@ -128,8 +130,9 @@ fn srandmember(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
             exec.reply.array(count.len_of(set.len()));
             match count {
                 PickCount::Distinct(count) => {
-                    let indices = pick_indices(count, set.len(), &mut dice);
-                    at_indices(set.iter(), &indices).for_each(|member| exec.reply.bulk(member.as_bytes()));
+                    pick_members(set, count, &mut dice)
+                        .iter()
+                        .for_each(|member| exec.reply.bulk(member.as_bytes()));
                 }
                 PickCount::Repeated(count) => {
                     for _ in 0..count {
@@ -143,6 +146,11 @@ fn srandmember(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
         }
     }
     Ok(())
+}
+
+fn pick_members<'a>(set: SetRef<'a>, count: usize, dice: &mut Dice) -> Vec<Item<'a>> {
+    let cells = Cells { count: set.cell_count(), get: |cell| set.cell(cell) };
+    pick_items(count, (set.iter(), set.len()), &cells, dice)
 }
 
 /// `SPOP key [count]`
@@ -169,13 +177,13 @@ fn spop(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
         }
         (Some(_), None) => exec.reply.set(0),
         (Some(count), Some(set)) => {
-            let indices = pick_indices(count, set.len(), &mut dice);
-            at_indices(set.iter(), &indices).for_each(|member| popped.push(member.as_bytes()));
-            let is_all = indices.len() == set.len();
+            let members = pick_members(set, count, &mut dice);
+            members.iter().for_each(|member| popped.push(member.as_bytes()));
+            let is_all = members.len() == set.len();
             if !is_all {
                 exec.room.reserve(popped.len_bytes())?;
             }
-            exec.reply.set(indices.len());
+            exec.reply.set(members.len());
             popped.items().iter().for_each(|member| exec.reply.bulk(member));
             if is_all {
                 exec.tables.remove(at, key, exec.effects);
@@ -297,11 +305,9 @@ fn combine(
             {}
         }
         Operation::Union => {
-            let mut seen = Table::new();
+            let mut seen = MemberMap::new(hasher, sets.iter().flatten().map(SetRef::len));
             for member in sets.into_iter().flatten().flat_map(|set| set.iter()) {
-                let hash = hasher.hash(member.as_bytes());
-                let is_seen = seen.set(hasher, hash, member.as_bytes(), b"", None);
-                if !is_seen && !take(member) {
+                if seen.try_insert(member, ()).is_ok() && !take(member) {
                     return;
                 }
             }
@@ -311,8 +317,8 @@ fn combine(
             // Smaller sets are merged, so that each set costs the lesser of its size and the first set's.
             let (small, large): (Vec<SetRef<'_>>, Vec<_>) =
                 others.iter().flatten().partition(|set| others.len() > 2 && set.len() < first.len());
-            let merged: BTreeSet<Vec<u8>> =
-                small.iter().flat_map(|set| set.iter()).map(|member| member.as_bytes().to_vec()).collect();
+            let mut merged = MemberMap::new(hasher, small.iter().map(SetRef::len));
+            small.iter().flat_map(SetRef::iter).for_each(|member| _ = merged.try_insert(member, ()));
             let is_in_none = |member: &Item<'_>| {
                 !merged.contains(member.as_bytes())
                     && !large.iter().any(|set| set.contains(hasher, member.as_bytes()))

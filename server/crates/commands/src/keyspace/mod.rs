@@ -6,6 +6,7 @@ pub mod databases;
 pub(crate) mod dice;
 pub(crate) mod digest;
 pub(crate) mod effects_of;
+pub(crate) mod estimates;
 pub(crate) mod evict;
 pub(crate) mod expire;
 mod field_expiry;

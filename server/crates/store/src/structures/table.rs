@@ -501,6 +501,25 @@ impl Table {
         }
     }
 
+    /// The number of cells. Each key is in exactly one, so drawing cells until one has a key is a fair choice.
+    pub(super) fn cell_count(&self) -> usize {
+        match &self.segments {
+            Segments::One(segment) => segment.len(),
+            Segments::Many(directory) => directory.nodes().len() * SEGMENT_ENTRIES_MAX,
+        }
+    }
+
+    /// The key in a cell, in constant time.
+    pub(super) fn cell(&self, cell: usize) -> Option<EntryRef<'_>> {
+        let (segment, at) = match &self.segments {
+            Segments::One(segment) => (segment, cell),
+            Segments::Many(directory) => {
+                (directory.nodes().get(cell / SEGMENT_ENTRIES_MAX)?.segment(), cell % SEGMENT_ENTRIES_MAX)
+            }
+        };
+        segment.entries().get(at).map(Entry::as_ref)
+    }
+
     /// Frees entries until the budget is spent, at least one; returns how many. The table is of no other use any more, and
     /// empty when all are gone.
     pub(super) fn take_apart(&mut self, budget: &mut usize) -> usize {

@@ -15,6 +15,7 @@ use carousel_protocol::resp::Argv;
 use self::sketch::{Register, Registers, Sketch};
 use super::exec::{Exec, Outcome};
 use crate::error::CommandError;
+use crate::keyspace::estimates::Estimate;
 use crate::keyspace::tables::KeyAt;
 use crate::limits;
 
@@ -56,22 +57,35 @@ fn pfcount(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
 
 fn count_one(exec: &mut Exec<'_>, argv: Argv<'_>) -> Result<i64, CommandError> {
     let (at, key) = exec.first_key(argv);
+    let hasher = *exec.tables.hasher();
+    let key_hash = hasher.hash(key);
+    let remembered = exec.tables.estimates.get(key_hash);
     let Some(value) = exec.read_as::<&[u8]>(at, key)? else { return Ok(0) };
-    let sketch = Sketch::parse(value)?;
-    if let Some(count) = sketch.cached_count() {
-        return Ok(count);
+    let is_in_header = sketch::cached_count(value).is_some();
+    // Hashing would take longer than these do.
+    if value.len() > sketch::DENSE_BYTES || is_in_header && value.len() == sketch::DENSE_BYTES {
+        return count_of(value);
     }
-    let mut registers = Registers::new();
-    registers.include(&sketch)?;
-    let count = registers.estimate();
-    // Caching is optional. In a cluster it would make this read wait for a write quorum, and a replica cannot do it.
+    let value_hash = hasher.hash(value);
+    let count = match remembered {
+        Some(estimate) if estimate.value_hash == value_hash => estimate.count,
+        _ => count_of(value)?,
+    };
+    exec.tables.estimates.set(key_hash, Estimate { value_hash, count });
+    // In a cluster, updating the header would make this read wait for a write quorum, and a replica cannot do it.
     if exec.is_alone
+        && !is_in_header
         && !exec.tables.is_standby(at.slot)
         && exec.room.reserve(key.len() + limits::RECORD_OVERHEAD_BYTES).is_ok()
     {
         exec.tables.patch(at, key, sketch::COUNT_OFFSET, &count.to_le_bytes(), exec.effects);
     }
     Ok(count)
+}
+
+fn count_of(value: &[u8]) -> Result<i64, CommandError> {
+    let sketch = Sketch::parse(value)?;
+    sketch.cached_count().map_or_else(|| sketch.estimate(), Ok)
 }
 
 /// `PFMERGE destination [source ...]`
@@ -82,9 +96,7 @@ fn pfmerge(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     if union.has_dense_input {
         sketch.make_dense();
     }
-    for register in union.registers.used() {
-        sketch.raise(register);
-    }
+    sketch.raise_to(&union.registers);
     sketch.forget_count();
     let new = sketch.into_bytes();
     write(exec, at, key, &new)?;
@@ -165,6 +177,7 @@ pub fn exercise_hyperloglog(value: &[u8]) {
     let Ok(mut sketch) = Sketch::parse(value) else { return };
     let Ok(mut expected) = registers_of(&sketch) else { return };
     assert!(expected.estimate() >= 0 && sketch.cached_count().is_none_or(|count| count >= 0));
+    assert_eq!(sketch.estimate().ok(), Some(expected.estimate()));
     for element in value.chunks(2).take(64) {
         let register = Register::of(element);
         assert_eq!(sketch.raise(register), expected.raise(register));

@@ -13,6 +13,7 @@
 use std::borrow::Cow;
 
 use super::{estimate, sparse};
+use crate::data::kernels;
 use crate::error::CommandError;
 
 /// Bits of an element's hash that choose its register.
@@ -27,7 +28,7 @@ const ENCODING_OFFSET: usize = 4;
 const DENSE: u8 = 0;
 const SPARSE: u8 = 1;
 const HEADER_BYTES: usize = 16;
-const DENSE_BYTES: usize = HEADER_BYTES + REGISTER_COUNT * 6 / 8;
+pub(super) const DENSE_BYTES: usize = HEADER_BYTES + REGISTER_COUNT * 6 / 8;
 /// A sparse value that would grow beyond this becomes dense: the default of Redis' `hll-sparse-max-bytes`.
 const SPARSE_BYTES_MAX: usize = 3000;
 
@@ -80,8 +81,19 @@ impl<'a> Sketch<'a> {
     }
 
     pub(super) fn cached_count(&self) -> Option<i64> {
-        let count = i64::from_le_bytes(self.0[COUNT_OFFSET..HEADER_BYTES].try_into().expect("8 bytes"));
-        (count >= 0).then_some(count)
+        cached_count(&self.0)
+    }
+
+    /// Computes the count. Fails as [`Registers::include`] does.
+    pub(super) fn estimate(&self) -> Result<i64, CommandError> {
+        if self.is_dense() {
+            let mut registers = Registers::new();
+            return registers.include(self).map(|()| registers.estimate());
+        }
+        let mut histogram = [0; RANK_MAX as usize + 1];
+        sparse::for_each_used(&self.0[HEADER_BYTES..], |register| histogram[usize::from(register.rank)] += 1);
+        histogram[0] = REGISTER_COUNT as u32 - histogram.iter().sum::<u32>();
+        Ok(estimate::cardinality(&histogram))
     }
 
     pub(super) fn forget_count(&mut self) {
@@ -90,8 +102,25 @@ impl<'a> Sketch<'a> {
 
     /// Raises a register to that rank unless it is as high already; returns whether it changed.
     pub(super) fn raise(&mut self, register: Register) -> bool {
+        self.raise_from(register, &mut sparse::Cursor::default())
+    }
+
+    /// Raises all registers to those of a union that includes this sketch.
+    pub(super) fn raise_to(&mut self, union: &Registers) {
+        let mut cursor = sparse::Cursor::default();
+        let mut used = union.used();
+        while !self.is_dense() {
+            let Some(register) = used.next() else { return };
+            self.raise_from(register, &mut cursor);
+        }
+        kernels::pack(&union.0, &mut self.0.to_mut()[HEADER_BYTES..]);
+    }
+
+    fn raise_from(&mut self, register: Register, cursor: &mut sparse::Cursor) -> bool {
         if !self.is_dense() {
-            let Some(edit) = sparse::Edit::find(&self.0[HEADER_BYTES..], register) else { return false };
+            let Some(edit) = sparse::Edit::find(&self.0[HEADER_BYTES..], register, cursor) else {
+                return false;
+            };
             if edit.fits(SPARSE_BYTES_MAX.saturating_sub(self.0.len())) {
                 edit.apply(self.0.to_mut(), HEADER_BYTES);
                 return true;
@@ -112,9 +141,15 @@ impl<'a> Sketch<'a> {
         let mut dense = self.0[..HEADER_BYTES].to_vec();
         dense[ENCODING_OFFSET] = DENSE;
         dense.resize(DENSE_BYTES, 0);
-        sparse::used(&self.0[HEADER_BYTES..]).for_each(|register| set_dense(&mut dense, register));
+        sparse::for_each_used(&self.0[HEADER_BYTES..], |register| set_dense(&mut dense, register));
         self.0 = dense.into();
     }
+}
+
+/// The count in the header of a value that may be no HyperLogLog.
+pub(super) fn cached_count(value: &[u8]) -> Option<i64> {
+    let count = i64::from_le_bytes(*value.get(COUNT_OFFSET..)?.first_chunk()?);
+    (count >= 0).then_some(count)
 }
 
 /// The three bytes of a dense value that hold a register and three of its neighbours.
@@ -155,31 +190,25 @@ impl Registers {
     pub(super) fn include(&mut self, sketch: &Sketch<'_>) -> Result<(), CommandError> {
         let encoded = &sketch.0[HEADER_BYTES..];
         if !sketch.is_dense() {
-            for register in sparse::used(encoded) {
-                self.raise(register);
-            }
+            sparse::for_each_used(encoded, |register| _ = self.raise(register));
             return Ok(());
         }
-        for (own, group) in self.0.as_chunks_mut::<4>().0.iter_mut().zip(encoded.as_chunks::<3>().0) {
-            own.iter_mut().zip(unpack(group)).for_each(|(own, rank)| *own = rank.max(*own));
-        }
-        let highest = self.0.iter().fold(0, |highest, rank| highest.max(*rank));
+        let highest = kernels::raise_to_packed(&mut self.0, encoded);
         if highest > RANK_MAX { Err(CommandError::DamagedHyperLogLog) } else { Ok(()) }
     }
 
     /// The registers that are not zero, in order.
-    pub(super) fn used(&self) -> impl Iterator<Item = Register> {
-        self.0
-            .iter()
-            .enumerate()
-            .filter(|(_, rank)| **rank > 0)
-            .map(|(index, &rank)| Register { index, rank })
+    fn used(&self) -> impl Iterator<Item = Register> {
+        let mut next = 0;
+        std::iter::from_fn(move || {
+            let index = next + kernels::find_other(&self.0[next..], 0)?;
+            next = index + 1;
+            Some(Register { index, rank: self.0[index] })
+        })
     }
 
     pub(super) fn estimate(&self) -> i64 {
-        let mut histogram = [0; RANK_MAX as usize + 1];
-        self.0.iter().for_each(|&rank| histogram[usize::from(rank)] += 1);
-        estimate::cardinality(&histogram)
+        estimate::cardinality(&kernels::histogram(&self.0))
     }
 }
 

@@ -53,35 +53,68 @@ impl Run {
     }
 }
 
-/// A run and where it is.
-struct PlacedRun {
-    rank: u8,
-    registers: Range<usize>,
-    bytes: Range<usize>,
+/// Where a run begins.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
+pub(super) struct Cursor {
+    register: usize,
+    offset: usize,
 }
 
-fn runs(encoded: &[u8]) -> impl Iterator<Item = PlacedRun> {
-    let (mut index, mut offset) = (0, 0);
-    std::iter::from_fn(move || {
-        let (run, size) = Run::decode(&encoded[offset..])?;
-        let placed =
-            PlacedRun { rank: run.rank, registers: index..index + run.len, bytes: offset..offset + size };
-        (index, offset) = (placed.registers.end, placed.bytes.end);
-        Some(placed)
-    })
+impl Cursor {
+    fn after(self, registers: usize, bytes: usize) -> Self {
+        Self { register: self.register + registers, offset: self.offset + bytes }
+    }
+
+    /// Skips the runs that end before a register. Returns the last of them, or else this cursor, and the next one.
+    fn seek(self, encoded: &[u8], register: usize) -> (Self, Self) {
+        let (mut previous, mut at) = (self, self);
+        loop {
+            let rest = &encoded[at.offset..];
+            if let Some((total, last)) = rest.first_chunk().and_then(short_runs)
+                && at.register + total <= register
+            {
+                (previous, at) = (at.after(total - last, 7), at.after(total, 8));
+            } else if let Some((run, size)) = Run::decode(rest)
+                && at.register + run.len <= register
+            {
+                (previous, at) = (at, at.after(run.len, size));
+            } else {
+                return (previous, at);
+            }
+        }
+    }
+}
+
+/// The total length of eight runs of one byte each, and the length of the last. `None` if one has two bytes.
+#[inline]
+fn short_runs(bytes: &[u8; 8]) -> Option<(usize, usize)> {
+    const EACH_BYTE: u64 = u64::MAX / 0xFF;
+    const EACH_PAIR: u64 = u64::MAX / 0xFFFF;
+    let word = u64::from_le_bytes(*bytes);
+    let has_rank = word >> 7 & EACH_BYTE;
+    if word >> 6 & EACH_BYTE & !has_rank != 0 {
+        return None;
+    }
+    let lens = (word & (0x3F * EACH_BYTE - 0x3C * has_rank)) + EACH_BYTE;
+    let pairs = (lens + (lens >> 8)) & (0xFF * EACH_PAIR);
+    Some(((pairs.wrapping_mul(EACH_PAIR) >> 48) as usize, (lens >> 56) as usize))
 }
 
 /// Whether the runs cover exactly all registers, with no bytes left over.
 pub(super) fn is_valid(encoded: &[u8]) -> bool {
-    runs(encoded)
-        .find(|run| run.registers.end >= REGISTER_COUNT)
-        .is_some_and(|last| last.registers.end == REGISTER_COUNT && last.bytes.end == encoded.len())
+    Cursor::default().seek(encoded, REGISTER_COUNT).1
+        == Cursor { register: REGISTER_COUNT, offset: encoded.len() }
 }
 
-/// The registers that are not zero, in order.
-pub(super) fn used(encoded: &[u8]) -> impl Iterator<Item = Register> {
-    let used = runs(encoded).filter(|run| run.rank > 0);
-    used.flat_map(|PlacedRun { rank, registers, .. }| registers.map(move |index| Register { index, rank }))
+/// Visits the registers that are not zero, in order.
+pub(super) fn for_each_used(encoded: &[u8], mut visit: impl FnMut(Register)) {
+    let mut at = Cursor::default();
+    while let Some((Run { rank, len }, size)) = Run::decode(&encoded[at.offset..]) {
+        if rank > 0 {
+            (at.register..at.register + len).for_each(|index| visit(Register { index, rank }));
+        }
+        at = at.after(len, size);
+    }
 }
 
 /// How to raise one register: its run is replaced by up to three.
@@ -95,18 +128,27 @@ pub(super) struct Edit {
 
 impl Edit {
     /// `None` if the register is high enough already. `encoded` must be valid.
-    pub(super) fn find(encoded: &[u8], Register { index, rank }: Register) -> Option<Self> {
-        let mut previous_offset = 0;
-        for run in runs(encoded) {
-            if run.registers.contains(&index) {
-                let before = Run { rank: run.rank, len: index - run.registers.start };
-                let after = Run { rank: run.rank, len: run.registers.end - index - 1 };
-                let parts = [before, Run { rank, len: 1 }, after];
-                return (rank > run.rank).then_some(Self { replaced: run.bytes, parts, previous_offset });
-            }
-            previous_offset = run.bytes.start;
+    ///
+    /// The search begins at `cursor`, and leaves it at a run that the edit does not move. So ascending edits take one pass.
+    pub(super) fn find(
+        encoded: &[u8],
+        Register { index, rank }: Register,
+        cursor: &mut Cursor,
+    ) -> Option<Self> {
+        let (mut previous, mut at) = cursor.seek(encoded, index);
+        if previous == at {
+            // The run before it lies before the cursor, if there is one.
+            (previous, at) = Cursor::default().seek(encoded, index);
         }
-        unreachable!("valid runs cover register {index}")
+        *cursor = previous;
+        let (run, size) = Run::decode(&encoded[at.offset..]).expect("valid runs cover all registers");
+        let before = Run { len: index - at.register, ..run };
+        let after = Run { len: run.len - before.len - 1, ..run };
+        (rank > run.rank).then_some(Self {
+            replaced: at.offset..at.offset + size,
+            parts: [before, Run { rank, len: 1 }, after],
+            previous_offset: previous.offset,
+        })
     }
 
     /// Whether this encoding can express the result, and grows by at most `spare_bytes`.
@@ -133,5 +175,41 @@ impl Edit {
 
     fn encode(&self) -> impl Iterator<Item = u8> + use<> {
         self.parts.into_iter().flat_map(Run::encode)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::keyspace::dice::Dice;
+
+    #[test]
+    fn eight_runs_at_once_agree_with_one_at_a_time() {
+        let mut dice = Dice::new(1);
+        for bytes in (0..20_000).map(|_| dice.roll().to_le_bytes()).chain([[0x3F; 8], [0xFF; 8]]) {
+            let lens: Option<Vec<_>> = bytes.iter().map(|byte| Some(Run::decode(&[*byte])?.0.len)).collect();
+            assert_eq!(short_runs(&bytes), lens.map(|lens| (lens.iter().sum(), lens[7])));
+        }
+    }
+
+    #[test]
+    fn a_kept_cursor_gives_the_same_bytes_as_a_search_from_the_start() {
+        let mut dice = Dice::new(2);
+        for gap_max in [1, 2, 3, 10, 150] {
+            let (mut kept, mut fresh) = (EMPTY.to_vec(), EMPTY.to_vec());
+            for pass in 0..20 {
+                let (mut cursor, mut index) = (Cursor::default(), 0);
+                for _ in 0..100 {
+                    let register = Register { index, rank: 1 + pass / 2 + dice.roll() as u8 % 2 };
+                    for (value, cursor) in [(&mut kept, &mut cursor), (&mut fresh, &mut Cursor::default())] {
+                        if let Some(edit) = Edit::find(value, register, cursor) {
+                            edit.apply(value, 0);
+                        }
+                    }
+                    assert!(kept == fresh && is_valid(&kept));
+                    index += 1 + dice.roll() as usize % gap_max;
+                }
+            }
+        }
     }
 }

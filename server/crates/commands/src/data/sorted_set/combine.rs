@@ -1,16 +1,15 @@
 //! Unions, intersections and differences of sorted sets, and of sets, in which every member's score is 1.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use carousel_protocol::resp::Argv;
 use carousel_store::{Item, KeyHasher, SetRef, SortedSetRef, Value};
 
 use super::WithScores;
 use super::number::parse_score;
 use crate::data::exec::{Exec, Outcome, integer};
+use crate::data::member_map::MemberMap;
 use crate::effect::ItemsBuf;
 use crate::error::CommandError;
-use crate::keyspace::tables::KeyAt;
+use crate::keyspace::tables::{KeyAt, Tables};
 
 /// What comes out.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -59,7 +58,7 @@ pub(crate) fn zintercard(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     let limit = if query.limit == 0 { usize::MAX } else { query.limit };
     let hasher = *exec.tables.hasher();
     let mut count = 0;
-    intersect(&query.sources(exec), &hasher, query.aggregate, &mut |_, _| {
+    intersect(&query.sources(exec.tables, exec.now.unix_ms), &hasher, query.aggregate, &mut |_, _| {
         count += 1;
         count < limit
     });
@@ -77,10 +76,10 @@ pub(crate) fn reply_combined(
     operation: Operation,
 ) -> Outcome {
     let query = Query::parse(exec, argv, 1, command, operation, Output::Reply)?;
-    let combined = query.combine(exec);
+    let combined = query.combine(exec.tables, exec.now.unix_ms);
     query.with_scores.head(&mut exec.reply, combined.len());
     for (score, member) in &combined {
-        query.with_scores.member(&mut exec.reply, *score, member);
+        query.with_scores.member(&mut exec.reply, *score, member.as_bytes());
     }
     Ok(())
 }
@@ -96,14 +95,15 @@ pub(crate) fn store_combined(
 ) -> Outcome {
     let (at, destination) = exec.first_key(argv);
     let query = Query::parse(exec, argv, 2, command, operation, Output::Store)?;
-    let combined = query.combine(exec);
+    let combined = query.combine(exec.tables, exec.now.unix_ms);
+    let len = combined.len();
     let mut pairs = ItemsBuf::new();
-    for (score, member) in &combined {
-        pairs.push_score(*score);
-        pairs.push(member);
+    for (score, member) in combined {
+        pairs.push_score(score);
+        pairs.push(member.as_bytes());
     }
     super::store(exec, at, destination, &pairs)?;
-    exec.reply.integer(combined.len() as i64);
+    exec.reply.integer(len as i64);
     Ok(())
 }
 
@@ -185,11 +185,11 @@ impl<'a> Query<'a> {
 
     /// The inputs that are there, as they are read; those with the fewest members first, as in Redis, which decides on
     /// the order in which scores are added. The first input of a difference stays the first.
-    fn sources<'t>(&self, exec: &'t Exec<'_>) -> Vec<Source<'t>> {
+    fn sources<'t>(&self, tables: &'t Tables, now_ms: u64) -> Vec<Source<'t>> {
         let mut sources: Vec<_> = self
             .inputs
             .iter()
-            .map(|&(at, key, weight)| match exec.tables.peek(at, key, exec.now.unix_ms) {
+            .map(|&(at, key, weight)| match tables.peek(at, key, now_ms) {
                 Some(entry) => Source::of(entry.value(), weight).expect("seen before"),
                 None => Source::NONE,
             })
@@ -201,27 +201,25 @@ impl<'a> Query<'a> {
     }
 
     /// Scores and members that come out, in order.
-    fn combine(&self, exec: &Exec<'_>) -> Vec<(f64, Vec<u8>)> {
-        let (sources, hasher) = (self.sources(exec), exec.tables.hasher());
+    fn combine<'t>(&self, tables: &'t Tables, now_ms: u64) -> Vec<(f64, Item<'t>)> {
+        let (sources, hasher) = (self.sources(tables, now_ms), tables.hasher());
         let mut combined = Vec::new();
         match self.operation {
             Operation::Union => {
-                let mut union = BTreeMap::new();
+                let mut union = MemberMap::new(hasher, sources.iter().map(Source::len));
                 for source in &sources {
                     source.for_each(&mut |score, member| {
                         let score = number_or_zero(score);
-                        if let Some(held) = union.get_mut(member.as_bytes()) {
+                        if let Err(held) = union.try_insert(member, score) {
                             *held = self.aggregate.of(*held, score);
-                        } else {
-                            union.insert(member.as_bytes().to_vec(), score);
                         }
                         true
                     });
                 }
-                combined.extend(union.into_iter().map(|(member, score)| (score, member)));
+                combined = union.into_entries();
             }
             Operation::Intersection => intersect(&sources, hasher, self.aggregate, &mut |score, member| {
-                combined.push((score, member.as_bytes().to_vec()));
+                combined.push((score, member));
                 true
             }),
             Operation::Difference => {
@@ -229,10 +227,10 @@ impl<'a> Query<'a> {
                 // Smaller sets are merged, so that each set costs the lesser of its size and the first set's.
                 let (small, large): (Vec<Source<'_>>, Vec<_>) =
                     others.iter().partition(|other| others.len() > 2 && other.len() < first.len());
-                let mut merged = BTreeSet::new();
+                let mut merged = MemberMap::new(hasher, small.iter().map(Source::len));
                 for other in &small {
                     other.for_each(&mut |_, member| {
-                        merged.insert(member.as_bytes().to_vec());
+                        _ = merged.try_insert(member, ());
                         true
                     });
                 }
@@ -240,25 +238,29 @@ impl<'a> Query<'a> {
                     if !merged.contains(member.as_bytes())
                         && large.iter().all(|other| other.score(hasher, member.as_bytes()).is_none())
                     {
-                        combined.push((score, member.as_bytes().to_vec()));
+                        combined.push((score, member));
                     }
                     true
                 });
             }
         }
-        combined.sort_unstable_by(|(score, member), (other, than)| {
-            score.partial_cmp(other).expect("a score is a number").then_with(|| member.cmp(than))
+        // This sort is quick on the ordered runs that the inputs leave.
+        combined.sort_by(|(score, member), (other, than)| {
+            score
+                .partial_cmp(other)
+                .expect("a score is a number")
+                .then_with(|| member.as_bytes().cmp(than.as_bytes()))
         });
         combined
     }
 }
 
 /// Gives `take` the members that all sources have, and their scores, until it returns false.
-fn intersect(
-    sources: &[Source<'_>],
+fn intersect<'t>(
+    sources: &[Source<'t>],
     hasher: &KeyHasher,
     aggregate: Aggregate,
-    take: &mut dyn FnMut(f64, Item<'_>) -> bool,
+    take: &mut dyn FnMut(f64, Item<'t>) -> bool,
 ) {
     let [first, others @ ..] = sources else { unreachable!("there is at least one key") };
     first.for_each(&mut |score, member| {

@@ -129,3 +129,16 @@ fn any_changed_byte_leaves_a_value_refused_or_usable() {
         }
     }
 }
+
+#[test]
+fn a_remembered_count_does_not_outlive_its_value() {
+    let mut shard = TestShard::new();
+    add(&mut shard, "small", "element:", 0..100);
+    add(&mut shard, "large", "element:", 0..2000);
+    for (source, count) in [("small", 99), ("large", 2004), ("large", 2004), ("small", 99), ("small", 99)] {
+        let bytes = value(&mut shard, source);
+        shard.reply(&[b"SET", b"h", &bytes]);
+        shard.check(&format!("PFCOUNT h => :{count}"));
+    }
+    shard.check(&format!("PFCOUNT h => :99\nSETRANGE h 100 zzzz => :285\nPFCOUNT h => {DAMAGED}"));
+}

@@ -19,6 +19,7 @@ mod key;
 mod keyspace;
 mod lcs;
 mod list;
+mod pick;
 mod scan;
 mod set;
 mod sort;

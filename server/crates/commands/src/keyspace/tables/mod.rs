@@ -18,6 +18,7 @@ use super::access::{Access, SaidUse, Tracking};
 use super::coordination::CoordinationWork;
 use super::databases::{DatabaseKeys, Databases, SlotKeys, WalkPosition, database_after};
 use super::dice::Dice;
+use super::estimates::Estimates;
 use super::evict::Order;
 use super::field_expiry::{self, FieldBudget};
 use super::key_counts::{Count, KeyCounts};
@@ -77,6 +78,7 @@ pub struct Tables {
     access: Access,
     counters: KeyCounters,
     dice: Dice,
+    pub(crate) estimates: Estimates,
     /// See [`Self::keep_idle_times`].
     keeps_idle_times: bool,
     /// See [`Self::keep_due`].
@@ -125,6 +127,7 @@ impl Tables {
             access: Access::new(hasher.hash(b"access")),
             counters: KeyCounters::default(),
             dice,
+            estimates: Estimates::default(),
             keeps_idle_times: false,
             keeps_due: false,
             is_read_only: false,

@@ -112,6 +112,27 @@ impl<'a> HashRef<'a> {
         }
     }
 
+    /// The number of cells. Each field is in exactly one, except that a packed hash has none.
+    pub fn cell_count(&self) -> usize {
+        match self {
+            Self::Packed(_) => 0,
+            Self::Big(table) => table.cell_count(),
+            Self::Expiring { hash, .. } => hash.fields().cell_count(),
+        }
+    }
+
+    /// The field in a cell and its value, in constant time.
+    pub fn cell(&self, cell: usize) -> Option<(Item<'a>, Item<'a>)> {
+        let entry = match self {
+            Self::Packed(_) => None,
+            Self::Big(table) => table.cell(cell),
+            Self::Expiring { hash, now_ms } => {
+                hash.fields().cell(cell).filter(|entry| is_live(entry, *now_ms))
+            }
+        };
+        entry.map(|entry| (Item::Text(entry.key()), Item::Text(entry.bytes())))
+    }
+
     /// The field that the dice choose, and its value.
     pub fn random(&self, dice: u64) -> (Item<'a>, Item<'a>) {
         match self {
@@ -169,6 +190,15 @@ impl<'a> Iterator for HashIter<'a> {
                 found.map(|entry| (Item::Text(entry.key()), Item::Text(entry.bytes())))
             }
         }
+    }
+
+    fn nth(&mut self, n: usize) -> Option<Self::Item> {
+        let entry = match self {
+            Self::Packed(items) => return Some((items.nth(n.checked_mul(2)?)?, items.next()?)),
+            Self::Big(entries) => entries.nth(n),
+            Self::Expiring(entries, now_ms) => entries.filter(|entry| is_live(entry, *now_ms)).nth(n),
+        };
+        entry.map(|entry| (Item::Text(entry.key()), Item::Text(entry.bytes())))
     }
 }
 

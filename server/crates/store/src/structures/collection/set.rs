@@ -56,6 +56,24 @@ impl<'a> SetRef<'a> {
         }
     }
 
+    /// The number of cells. Each member is in exactly one, except that a packed set has none.
+    pub fn cell_count(&self) -> usize {
+        match self {
+            Self::Integers(integers) => integers.len(),
+            Self::Packed(_) => 0,
+            Self::Big(table) => table.cell_count(),
+        }
+    }
+
+    /// The member in a cell, in constant time.
+    pub fn cell(&self, cell: usize) -> Option<Item<'a>> {
+        match self {
+            Self::Integers(integers) => (cell < integers.len()).then(|| integers.item(cell)),
+            Self::Packed(_) => None,
+            Self::Big(table) => table.cell(cell).map(|entry| Item::Text(entry.key())),
+        }
+    }
+
     /// The member that the dice choose.
     pub fn random(&self, dice: u64) -> Item<'a> {
         match self {
@@ -88,6 +106,17 @@ impl<'a> Iterator for SetIter<'a> {
             }
             Self::Packed(items) => items.next(),
             Self::Big(entries) => entries.next().map(|entry| Item::Text(entry.key())),
+        }
+    }
+
+    fn nth(&mut self, n: usize) -> Option<Item<'a>> {
+        match self {
+            Self::Integers(integers, at) => {
+                *at += n.min(integers.len());
+                self.next()
+            }
+            Self::Packed(items) => items.nth(n),
+            Self::Big(entries) => entries.nth(n).map(|entry| Item::Text(entry.key())),
         }
     }
 }

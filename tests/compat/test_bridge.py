@@ -57,6 +57,7 @@ def test_redis_and_valkey_follow_through_a_restart_a_kill_and_a_rebalance(tmp_pa
     await_agreement(node, *([replica] for replica in replicas))
 
 
+@pytest.mark.long
 def test_a_redis_cluster_follows_through_a_restart_a_kill_and_a_rebalance(tmp_path):
     cluster = three_nodes(tmp_path)
     node = cluster.nodes[0]

@@ -176,6 +176,7 @@ def test_a_running_bridge_keeps_the_keys_of_another_server_at_its_targets_addres
     assert call(server, "KEYS", "*") == [b"other"]
 
 
+@pytest.mark.long
 def test_redis_gets_no_library_that_only_valkey_loads(tmp_path, node, server):
     call(node, "FUNCTION", "LOAD", "#!lua name=mine\nserver.register_function('f', function() return 1 end)")
     export = ["export", "--rdb", tmp_path / "dump.rdb", "--for"]

@@ -112,6 +112,7 @@ def test_followers_of_a_bridge_get_only_what_differs(tmp_path, mode, cause, reas
     assert_no_errors(*followers)
 
 
+@LONG
 def test_a_restarted_bridge_says_why_it_copies_and_deletes_only_what_is_gone(tmp_path):
     node, target = moments.lone(tmp_path), redis_server(tmp_path).start()
     fill(node, names("key", 50), "old")
@@ -144,7 +145,12 @@ def test_all_types_are_exact_after_gaps_under_writes(tmp_path, mode):
 
 
 @pytest.mark.parametrize(
-    ("mode", "limit"), [("standalone", "56mb"), ("standalone", "38mb"), pytest.param("sharded", "38mb", marks=LONG)]
+    ("mode", "limit"),
+    [
+        ("standalone", "38mb"),
+        pytest.param("standalone", "56mb", marks=LONG),
+        pytest.param("sharded", "38mb", marks=LONG),
+    ],
 )
 def test_a_standby_without_memory_for_both_copies_is_overwritten_in_place(tmp_path, mode, limit):
     """The standby holds 45 MB. With the lower limit, it is full until it has deleted what the source no longer has."""

@@ -40,6 +40,7 @@ def start(workspace, *settings):
     return node.start()
 
 
+@pytest.mark.long
 def test_a_cluster_changes_its_secret_and_its_ca_under_load(workspace, files):
     files.issue("new-ca")
     files.issue("old", "ca", LOCAL)

@@ -14,6 +14,7 @@ from test_tls import Certificates
 pytestmark = pytest.mark.usefixtures("stop_servers")
 
 
+@pytest.mark.long
 def test_a_stall_is_reported_and_renewed_certificates_end_it(tmp_path):
     certificates = Certificates(tmp_path)
     tls_port = harness.free_port()

@@ -165,6 +165,7 @@ def files(tmp_path):
     return files
 
 
+@pytest.mark.long
 def test_certificates_work_exactly_where_they_work_with_redis(workspace, files):
     ours = Server(harness.carousel(workspace), files)
     theirs = Server(harness.reference(workspace, harness.REDIS_8), files)

@@ -22,7 +22,7 @@
 //!   that fits none of this makes the key begin anew: it is deleted at the other side and will be given again. So does
 //!   the whole walk where two databases are exchanged.
 //!
-//! A walk [of some keys](Walk::of_keys) repairs a copy that has all the others. Only those keys are ahead of it.
+//! A walk *of some keys* repairs a copy that has all the others. Only those keys are ahead of it.
 
 use carousel_cluster::planted::{Bug, is_planted};
 use carousel_commands::{

@@ -12,7 +12,7 @@ pub(super) fn array_bytes<T>(array: &Vec<T>) -> usize {
 }
 
 /// Makes room, up to the end of a size class.
-fn reserve_fitting<T>(array: &mut Vec<T>, additional: usize) {
+pub(super) fn reserve_fitting<T>(array: &mut Vec<T>, additional: usize) {
     let len = array.len() + additional;
     if len > array.capacity() {
         let capacity = class_bytes(len * size_of::<T>()) / size_of::<T>();

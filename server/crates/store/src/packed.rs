@@ -112,24 +112,24 @@ pub fn put_item(out: &mut Vec<u8>, text: &[u8]) {
 
 /// Gives `put` the bytes of the item that `text` is: those that tell its kind and length, and the rest.
 #[inline]
-pub(super) fn with_item(text: &[u8], put: impl FnOnce(&[u8], &[u8])) {
+pub(super) fn with_item<R>(text: &[u8], put: impl FnOnce(&[u8], &[u8]) -> R) -> R {
     match parse_i64(text) {
         Some(value) => with_integer(value, put),
         None if text.len() <= SHORT_BYTES_MAX => put(&[text.len() as u8], text),
         None => {
             let [a, b, c, d] = u32::try_from(text.len()).expect("a length fits 32 bits").to_le_bytes();
-            put(&[LONG, a, b, c, d], text);
+            put(&[LONG, a, b, c, d], text)
         }
     }
 }
 
-fn with_integer(value: i64, put: impl FnOnce(&[u8], &[u8])) {
+fn with_integer<R>(value: i64, put: impl FnOnce(&[u8], &[u8]) -> R) -> R {
     if (0..=SMALL_INTEGER_MAX).contains(&value) {
         return put(&[SMALL_INTEGER + value as u8], &[]);
     }
     let fits = |bytes: usize| bytes == 8 || value >> (8 * bytes - 1) == 0 || value >> (8 * bytes - 1) == -1;
     let kind = INTEGER_BYTES.iter().position(|&bytes| fits(bytes)).expect("all fit 8 bytes");
-    put(&[INTEGER + kind as u8], &value.to_le_bytes()[..INTEGER_BYTES[kind]]);
+    put(&[INTEGER + kind as u8], &value.to_le_bytes()[..INTEGER_BYTES[kind]])
 }
 
 fn append_to(out: &mut Vec<u8>) -> impl FnOnce(&[u8], &[u8]) {
@@ -287,10 +287,15 @@ impl<'a> Packed<'a> {
     /// Looks for an item among every `step`th one from the first on; `item` is encoded.
     #[inline]
     pub fn find(&self, item: &[u8], step: usize) -> Option<Place> {
+        self.find_where(step, |other| other == item)
+    }
+
+    #[inline]
+    fn find_where(&self, step: usize, is_wanted: impl Fn(&[u8]) -> bool) -> Option<Place> {
         let (mut at, mut index) = (0, 0);
         while index < self.len {
             let len = self.item_len_at(at);
-            if &self.bytes[at..at + len] == item {
+            if is_wanted(&self.bytes[at..at + len]) {
                 return Some(Place { index, bytes: at..at + len });
             }
             at += len;
@@ -305,9 +310,25 @@ impl<'a> Packed<'a> {
     /// As [`Self::find`], for the item that `text` is.
     #[inline]
     pub fn find_text(&self, text: &[u8], step: usize) -> Option<Place> {
-        let mut wanted = Vec::with_capacity(item_bytes_max(text.len()));
-        put_item(&mut wanted, text);
-        self.find(&wanted, step)
+        with_item(text, |head, rest| {
+            // Names often share their beginning. The last byte rules most of them out without a call of `memcmp`.
+            let last = rest.last().or(head.last());
+            self.find_where(step, |item| {
+                item[0] == head[0] && item.last() == last && item[head.len()..] == *rest
+            })
+        })
+    }
+
+    /// The place of the next item, which must exist.
+    #[inline]
+    pub(super) fn place_after(&self, place: &Place) -> Place {
+        let start = place.bytes.end;
+        Place { index: place.index + 1, bytes: start..start + self.item_len_at(start) }
+    }
+
+    #[inline]
+    pub(super) fn item_at(&self, place: &Place) -> Item<'a> {
+        read_item(&self.bytes[place.bytes.start..]).0
     }
 
     #[inline]

@@ -10,7 +10,7 @@
 //! ```text
 //! small: key length u8 < 128 | value length u8                       keys below 128 B, values below 256 B
 //! large: 0x80 u8 | key length u32 LE | value length u32 LE           all others
-//! then:  [expiry, Unix ms, u64 LE, where the word says so] key value
+//! then:  [expiry, Unix ms, u64 LE, where the word says so or the value is long] key value
 //! ```
 //!
 //! The value is a string's bytes, a small collection's (see `collection`), or the address of a big one, which the entry
@@ -44,6 +44,8 @@ const LARGE: u8 = 0x80;
 const SMALL_HEADER_BYTES: usize = 2;
 const LARGE_HEADER_BYTES: usize = 9;
 const EXPIRY_BYTES: usize = 8;
+/// A value of this length always has space for an expiry before it, so that `EXPIRE` and `PERSIST` do not move it.
+const LONG_VALUE_BYTES: usize = 16 * 1024;
 
 /// How the bytes of a value are to be read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -82,7 +84,7 @@ impl Shape {
     }
 
     fn key_at(self) -> usize {
-        self.expiry_at() + if self.volatile { EXPIRY_BYTES } else { 0 }
+        self.expiry_at() + if self.volatile || self.value_len >= LONG_VALUE_BYTES { EXPIRY_BYTES } else { 0 }
     }
 
     fn value_at(self) -> usize {
@@ -666,5 +668,24 @@ mod tests {
         assert_eq!(entry.as_ref().base(), place);
         entry.set(NewValue::String(&[0; 100]), None);
         assert_ne!(entry.as_ref().base(), place);
+    }
+
+    #[test]
+    fn a_long_value_stays_in_place_when_its_expiry_comes_and_goes() {
+        let value: Vec<u8> = (0..=250).cycle().take(LONG_VALUE_BYTES).collect();
+        let mut entry = Entry::new(0, b"key", NewValue::String(&value[..LONG_VALUE_BYTES - 1]), None);
+        entry.patch(LONG_VALUE_BYTES - 1, &value[LONG_VALUE_BYTES - 1..]);
+        let address = entry.as_ref().bytes().as_ptr();
+        for expiry in [Some(7), None] {
+            entry.set_expire(expiry);
+            let held = entry.as_ref();
+            assert_eq!(
+                (held.key(), held.expire_at_ms(), held.bytes().as_ptr()),
+                (&b"key"[..], expiry, address)
+            );
+            assert_eq!(held.bytes(), value);
+        }
+        entry.splice(0..1, &[]);
+        assert_eq!(entry.as_ref().bytes(), &value[1..]);
     }
 }

@@ -74,6 +74,16 @@ impl ExpiringHash {
         !self.fields.set(hasher, hash, field, value, None)
     }
 
+    /// Inserts the fields that are new, without an expiry. Returns the positions of the others.
+    pub(super) fn insert_new<'v, T>(
+        &mut self,
+        hasher: &KeyHasher,
+        fields: &'v [T],
+        name_and_value: impl Fn(&'v T) -> (&'v [u8], &'v [u8]),
+    ) -> Vec<usize> {
+        self.fields.insert_new(hasher, fields, name_and_value, |_, _| {})
+    }
+
     /// Removes a field; returns whether it was there.
     pub(super) fn remove(&mut self, hasher: &KeyHasher, field: &[u8]) -> bool {
         let hash = hasher.hash(field);

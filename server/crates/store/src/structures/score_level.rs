@@ -156,6 +156,14 @@ impl<C> Default for Level<C> {
     }
 }
 
+impl<C: Part> FromIterator<C> for Level<C> {
+    fn from_iter<I: IntoIterator<Item = C>>(children: I) -> Self {
+        let mut level = Self::default();
+        children.into_iter().for_each(|child| level.insert_child(level.size(), child));
+        level
+    }
+}
+
 impl<C: Part> Part for Level<C> {
     const SIZE_MAX: usize = C::SIBLINGS_MAX;
     const SIBLINGS_MAX: usize = usize::MAX;

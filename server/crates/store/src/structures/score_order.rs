@@ -109,6 +109,21 @@ impl ScoreOrder {
         assert!(overflow.is_none(), "the array of groups has no limit");
     }
 
+    /// Inserts members that are not there. An empty order is built from full leaves.
+    pub(super) fn insert_all(&mut self, entries: impl Iterator<Item = Ranked>) {
+        if self.groups.len() > 0 {
+            return entries.for_each(|entry| self.insert(entry));
+        }
+        let mut entries: Vec<_> = entries.collect();
+        entries.sort_unstable_by(|a, b| {
+            let by_score = a.score.partial_cmp(&b.score).expect("a score is a number");
+            by_score.then_with(|| a.member().cmp(b.member()))
+        });
+        let leaf = |entries: &[Ranked]| Leaf { entries: entries.to_vec() };
+        let group = |entries: &[Ranked]| entries.chunks(Leaf::SIZE_MAX).map(leaf).collect();
+        self.groups = entries.chunks(Leaf::SIZE_MAX * Leaf::SIBLINGS_MAX).map(group).collect();
+    }
+
     /// Takes the member of that score out, which is there.
     pub(super) fn remove(&mut self, score: f64, member: &[u8]) {
         self.groups.remove(score, member);

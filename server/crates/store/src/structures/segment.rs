@@ -4,7 +4,7 @@ use std::ops::ControlFlow;
 
 use super::entry::Entry;
 use crate::Defrag;
-use crate::fitting::insert_fitting;
+use crate::fitting::{insert_fitting, reserve_fitting};
 use crate::prefetch::prefetch;
 use crate::size_class::class_bytes;
 use crate::{EntryRef, Stamp};
@@ -168,6 +168,18 @@ impl Segment {
     #[inline]
     pub(super) fn get(&self, tag: u16, key: &[u8]) -> Option<EntryRef<'_>> {
         self.find(tag, key).ok().map(|at| self.entries[at].as_ref())
+    }
+
+    /// Whether all its tags are below `tag`. While keys arrive in the order of their hashes, the tags are not uniform, and
+    /// [`Self::lower_bound`] would walk far.
+    #[inline]
+    pub(super) fn ends_before(&self, tag: u16) -> bool {
+        self.entries.last().is_none_or(|last| last.tag() < tag)
+    }
+
+    /// Allocates for so many more entries.
+    pub(super) fn reserve(&mut self, count: usize) {
+        reserve_fitting(&mut self.entries, count);
     }
 
     /// Inserts at the index that `find` gave.

@@ -98,6 +98,24 @@ impl SortedSet {
         old.is_none()
     }
 
+    /// As [`Self::set`] for each member in turn. Returns how many are new.
+    pub(super) fn set_all(&mut self, hasher: &KeyHasher, members: &[(f64, impl AsRef<[u8]>)]) -> usize {
+        // In the order of `members`, which is often that of the scores already.
+        let mut ranked = vec![None; members.len()];
+        let existing = self.members.insert_new(
+            hasher,
+            members,
+            |(score, member)| (member.as_ref(), score.to_le_bytes()),
+            // SAFETY: as in `set`.
+            |at, entry| ranked[at] = Some(unsafe { Ranked::new(members[at].0, entry) }),
+        );
+        self.order.insert_all(ranked.into_iter().flatten());
+        for (score, member) in existing.iter().map(|at| &members[*at]) {
+            self.set(hasher, member.as_ref(), *score);
+        }
+        members.len() - existing.len()
+    }
+
     /// Removes a member; returns whether it was there.
     pub fn remove(&mut self, hasher: &KeyHasher, member: &[u8]) -> bool {
         let hash = hasher.hash(member);

@@ -1,5 +1,7 @@
 //! The keys of one slot.
 
+mod bulk;
+
 use std::ops::ControlFlow;
 
 use super::collection::{Type, empty_packed};
@@ -654,6 +656,7 @@ impl<'a> Iterator for TableIter<'a> {
     fn next(&mut self) -> Option<EntryRef<'a>> {
         loop {
             if let Some(entry) = self.entries.next() {
+                self.entries.as_slice().get(PREFETCHED_ENTRIES).inspect(|ahead| ahead.prefetch());
                 return Some(entry.as_ref());
             }
             self.entries = self.nodes.next()?.segment().entries().iter();

@@ -1,5 +1,6 @@
 //! Hashes.
 
+use super::bulk::{Addition, add_all, are_new};
 use super::{Big, Type, items, splice_items};
 use crate::packed::{Item, Packed, PackedIter, item_bytes_max, put_item};
 use crate::structures::entry::{Entry, EntryRef};
@@ -89,10 +90,7 @@ impl<'a> HashRef<'a> {
     /// The field's value.
     pub fn get(&self, hasher: &KeyHasher, field: &[u8]) -> Option<Item<'a>> {
         match self {
-            Self::Packed(items) => {
-                let place = items.find_text(field, 2)?;
-                items.iter_from(place.index + 1).next()
-            }
+            Self::Packed(items) => Some(items.item_at(&items.place_after(&items.find_text(field, 2)?))),
             Self::Big(table) => table.get(hasher.hash(field), field).map(|entry| Item::Text(entry.bytes())),
             Self::Expiring { hash, now_ms } => {
                 let found =
@@ -210,13 +208,10 @@ impl Table {
         hasher: &KeyHasher,
         hash: u64,
         key: &[u8],
-        mut pairs: impl Iterator<Item = (&'v [u8], &'v [u8])>,
+        pairs: impl Iterator<Item = (&'v [u8], &'v [u8])> + Clone,
     ) -> usize {
         let change = |entry: &mut Entry| {
-            let mut added = 0;
-            for (field, value) in &mut pairs {
-                added += usize::from(set(entry, hasher, field, value));
-            }
+            let added = add_all(entry, hasher, pairs.clone().map(|(name, value)| Field { name, value }));
             settle(entry);
             added
         };
@@ -263,6 +258,47 @@ impl Table {
     }
 }
 
+#[derive(Clone, Copy)]
+struct Field<'v> {
+    name: &'v [u8],
+    value: &'v [u8],
+}
+
+impl Addition for Field<'_> {
+    fn add(self, entry: &mut Entry, hasher: &KeyHasher) -> bool {
+        set(entry, hasher, self.name, self.value)
+    }
+
+    fn add_to_packed(fields: &[Self], entry: &mut Entry, hasher: &KeyHasher) -> bool {
+        let packed = items(entry.as_ref().bytes());
+        let packing = hasher.packing();
+        if !are_new(fields.iter().map(|field| field.name).take(packing.hash_fields + 1), packed, 2, hasher) {
+            return false;
+        }
+        let texts = fields.iter().flat_map(|field| [field.name, field.value]);
+        let len = packed.len() + 2 * fields.len();
+        if len / 2 > packing.hash_fields || texts.clone().any(|text| text.len() > packing.hash_item_bytes) {
+            grow(entry, hasher);
+            return false;
+        }
+        let mut new = Vec::with_capacity(texts.clone().map(|text| item_bytes_max(text.len())).sum());
+        texts.for_each(|text| put_item(&mut new, text));
+        let end = packed.bytes().len();
+        splice_items(entry, end..end, &new, len);
+        true
+    }
+
+    fn add_to_big(fields: &[Self], entry: &mut Entry, hasher: &KeyHasher) -> usize {
+        let pair = |field: &Self| (field.name, field.value);
+        let existing = match entry.big_mut() {
+            Some(Big::Hash(table)) => table.insert_new(hasher, fields, pair, |_, _| {}),
+            Some(Big::ExpiringHash(hash)) => hash.insert_new(hasher, fields, pair),
+            _ => unreachable!("called for a big hash"),
+        };
+        fields.len() - existing.into_iter().filter(|at| !fields[*at].add(entry, hasher)).count()
+    }
+}
+
 /// Sets a field; returns whether it is new.
 fn set(entry: &mut Entry, hasher: &KeyHasher, field: &[u8], value: &[u8]) -> bool {
     match entry.big_mut() {
@@ -280,7 +316,7 @@ fn set(entry: &mut Entry, hasher: &KeyHasher, field: &[u8], value: &[u8]) -> boo
     }
     let mut new = Vec::with_capacity(item_bytes_max(field.len()) + item_bytes_max(value.len()));
     let (range, len) = match &found {
-        Some(place) => (packed.range_of(place.index + 1, 1), packed.len()),
+        Some(place) => (packed.place_after(place).bytes, packed.len()),
         None => {
             put_item(&mut new, field);
             (packed.bytes().len()..packed.bytes().len(), packed.len() + 2)
@@ -296,7 +332,7 @@ fn remove(entry: &mut Entry, hasher: &KeyHasher, field: &[u8]) -> bool {
     match entry.as_ref().value() {
         Value::Hash(HashRef::Packed(packed)) => {
             let Some(place) = packed.find_text(field, 2) else { return false };
-            let (range, len) = (packed.range_of(place.index, 2), packed.len() - 2);
+            let (range, len) = (place.bytes.start..packed.place_after(&place).bytes.end, packed.len() - 2);
             splice_items(entry, range, &[], len);
             true
         }
@@ -321,10 +357,7 @@ fn settle(entry: &mut Entry) {
 /// Makes a packed hash a big one.
 fn grow(entry: &mut Entry, hasher: &KeyHasher) {
     let mut table = Table::new();
-    let mut from = items(entry.as_ref().bytes()).iter();
-    while let (Some(field), Some(value)) = (from.next(), from.next()) {
-        let field = field.as_bytes();
-        table.set(hasher, hasher.hash(field), field, value.as_bytes(), None);
-    }
+    let texts: Vec<_> = items(entry.as_ref().bytes()).iter().collect();
+    table.insert_new(hasher, texts.as_chunks().0, |[field, value]| (field.as_bytes(), value), |_, _| {});
     entry.set_big(Box::new(Big::Hash(table)));
 }

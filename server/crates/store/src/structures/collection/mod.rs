@@ -19,6 +19,7 @@
 //! goes, with its key. A [`Stream`] is always big, and stays when it is empty. A hash is an [`ExpiringHash`] for as long as a
 //! field has an expiry.
 
+mod bulk;
 mod extension;
 mod hash;
 mod integers;

@@ -2,6 +2,7 @@
 
 use carousel_protocol::resp::number::parse_i64;
 
+use super::bulk::{Addition, add_all, are_new};
 use super::integers::{self, Integers};
 use super::{Big, HEADER_BYTES, INTEGERS, SET, Type, Value, new_packed, splice_items};
 use crate::KeyHasher;
@@ -129,9 +130,9 @@ impl Table {
         hasher: &KeyHasher,
         hash: u64,
         key: &[u8],
-        mut members: impl Iterator<Item = &'v [u8]>,
+        members: impl Iterator<Item = &'v [u8]> + Clone,
     ) -> usize {
-        let change = |entry: &mut Entry| members.by_ref().filter(|member| add(entry, hasher, member)).count();
+        let change = |entry: &mut Entry| add_all(entry, hasher, members.clone().map(Member));
         self.make_or_change_collection(hasher, (hash, key), Type::Set, change)
     }
 
@@ -145,6 +146,47 @@ impl Table {
     ) -> usize {
         let change = |entry: &mut Entry| members.filter(|member| remove(entry, hasher, member)).count();
         self.change_collection(hash, key, change).unwrap_or(0)
+    }
+}
+
+#[derive(Clone, Copy)]
+struct Member<'v>(&'v [u8]);
+
+impl Addition for Member<'_> {
+    fn add(self, entry: &mut Entry, hasher: &KeyHasher) -> bool {
+        add(entry, hasher, self.0)
+    }
+
+    fn add_to_packed(members: &[Self], entry: &mut Entry, hasher: &KeyHasher) -> bool {
+        let Value::Set(SetRef::Packed(packed)) = entry.as_ref().value() else { return false };
+        let packing = hasher.packing();
+        let names = members.iter().map(|member| member.0);
+        let begins_as_integers = packed.is_empty() && parse_i64(members[0].0).is_some();
+        let len_max = if begins_as_integers {
+            packing.set_integers.max(packing.set_members).max(1)
+        } else {
+            packing.set_members
+        };
+        let len = packed.len() + members.len();
+        if begins_as_integers && len <= len_max
+            || !are_new(names.clone().take(len_max + 1), packed, 1, hasher)
+        {
+            return false;
+        }
+        if len > len_max || names.clone().any(|name| name.len() > packing.set_item_bytes) {
+            grow(entry, hasher);
+            return false;
+        }
+        let mut new = Vec::with_capacity(names.clone().map(|name| item_bytes_max(name.len())).sum());
+        names.for_each(|name| put_item(&mut new, name));
+        let end = packed.bytes().len();
+        splice_items(entry, end..end, &new, len);
+        true
+    }
+
+    fn add_to_big(members: &[Self], entry: &mut Entry, hasher: &KeyHasher) -> usize {
+        let Some(Big::Set(table)) = entry.big_mut() else { unreachable!("called for a big set") };
+        members.len() - table.insert_new(hasher, members, |member| (member.0, b""), |_, _| {}).len()
     }
 }
 
@@ -249,10 +291,8 @@ fn spell_out(entry: &mut Entry) {
 fn grow(entry: &mut Entry, hasher: &KeyHasher) {
     let Value::Set(set) = entry.as_ref().value() else { unreachable!("called for a set") };
     let mut table = Table::new();
-    for item in set.iter() {
-        let member = item.as_bytes();
-        table.set(hasher, hasher.hash(member), member, &[], None);
-    }
+    let members: Vec<_> = set.iter().collect();
+    table.insert_new(hasher, &members, |member| (member.as_bytes(), b""), |_, _| {});
     entry.set_big(Box::new(Big::Set(table)));
 }
 

@@ -3,9 +3,10 @@
 use std::iter::Rev;
 use std::vec;
 
+use super::bulk::{Addition, add_all, are_new};
 use super::{Big, Type, Value, items, splice_items};
 use crate::KeyHasher;
-use crate::packed::{Item, Packed, PackedIter, item_bytes_max, put_item, put_score};
+use crate::packed::{Item, Packed, PackedIter, Place, item_bytes_max, put_item, put_score};
 use crate::structures::entry::Entry;
 use crate::structures::sorted_set::{SortedSet, SortedSetIter};
 use crate::structures::table::Table;
@@ -37,7 +38,9 @@ impl<'a> SortedSetRef<'a> {
     #[inline]
     pub fn score(&self, hasher: &KeyHasher, member: &[u8]) -> Option<f64> {
         match self {
-            Self::Packed(items) => Some(items.get(items.find_text(member, 2)?.index + 1)?.as_score()),
+            Self::Packed(items) => {
+                Some(items.item_at(&items.place_after(&items.find_text(member, 2)?)).as_score())
+            }
             Self::Big(set) => set.score(hasher, member),
         }
     }
@@ -123,15 +126,9 @@ impl Table {
         hasher: &KeyHasher,
         hash: u64,
         key: &[u8],
-        mut members: impl Iterator<Item = (f64, &'v [u8])>,
+        members: impl Iterator<Item = (f64, &'v [u8])> + Clone,
     ) -> usize {
-        let change = |entry: &mut Entry| {
-            let mut added = 0;
-            for (score, member) in &mut members {
-                added += usize::from(set(entry, hasher, member, score));
-            }
-            added
-        };
+        let change = |entry: &mut Entry| add_all(entry, hasher, members.clone());
         self.make_or_change_collection(hasher, (hash, key), Type::SortedSet, change)
     }
 
@@ -148,6 +145,57 @@ impl Table {
     }
 }
 
+impl Addition for (f64, &[u8]) {
+    fn add(self, entry: &mut Entry, hasher: &KeyHasher) -> bool {
+        set(entry, hasher, self.1, self.0)
+    }
+
+    fn add_to_packed(members: &[Self], entry: &mut Entry, hasher: &KeyHasher) -> bool {
+        let packed = items(entry.as_ref().bytes());
+        let packing = hasher.packing();
+        let mut names = members.iter().map(|(_, name)| *name);
+        if !are_new(names.clone().take(packing.sorted_set_members + 1), packed, 2, hasher) {
+            return false;
+        }
+        let len = packed.len() + 2 * members.len();
+        if len / 2 > packing.sorted_set_members
+            || names.any(|name| name.len() > packing.sorted_set_item_bytes)
+        {
+            grow(entry, hasher);
+            return false;
+        }
+        let held: Vec<_> = SortedSetRef::Packed(packed).iter_from(0).collect();
+        let mut all: Vec<_> = held.iter().map(|(score, name)| (*score, name.as_bytes())).collect();
+        all.extend_from_slice(members);
+        all.sort_by(|a, b| a.partial_cmp(b).expect("a score is a number"));
+        let mut new = Vec::with_capacity(all.iter().map(|(_, name)| pair_bytes_max(name)).sum());
+        for (score, name) in all {
+            put_item(&mut new, name);
+            put_score(&mut new, score);
+        }
+        splice_items(entry, 0..packed.bytes().len(), &new, len);
+        true
+    }
+
+    fn add_to_big(members: &[Self], entry: &mut Entry, hasher: &KeyHasher) -> usize {
+        let Some(Big::SortedSet(big)) = entry.big_mut() else { unreachable!("called for a big sorted set") };
+        big.set_all(hasher, members)
+    }
+}
+
+/// The most bytes of a packed member and its score.
+fn pair_bytes_max(member: &[u8]) -> usize {
+    item_bytes_max(member.len()) + 1 + size_of::<f64>()
+}
+
+/// Makes a packed sorted set a big one.
+fn grow(entry: &mut Entry, hasher: &KeyHasher) {
+    let members: Vec<_> = SortedSetRef::Packed(items(entry.as_ref().bytes())).iter_from(0).collect();
+    let mut big = SortedSet::new();
+    big.set_all(hasher, &members);
+    entry.set_big(Box::new(Big::SortedSet(big)));
+}
+
 /// Sets a member's score; returns whether it is new.
 fn set(entry: &mut Entry, hasher: &KeyHasher, member: &[u8], score: f64) -> bool {
     if let Some(Big::SortedSet(big)) = entry.big_mut() {
@@ -155,22 +203,18 @@ fn set(entry: &mut Entry, hasher: &KeyHasher, member: &[u8], score: f64) -> bool
     }
     let found = items(entry.as_ref().bytes()).find_text(member, 2);
     if let Some(place) = &found {
-        remove_pair(entry, place.index);
+        remove_pair(entry, place);
     }
     let packed = items(entry.as_ref().bytes());
     let packing = hasher.packing();
     if member.len() > packing.sorted_set_item_bytes || packed.len() / 2 >= packing.sorted_set_members {
-        let mut big = SortedSet::new();
-        for (score, member) in SortedSetRef::Packed(packed).iter_from(0) {
-            big.set(hasher, member.as_bytes(), score);
-        }
-        big.set(hasher, member, score);
-        entry.set_big(Box::new(Big::SortedSet(big)));
+        grow(entry, hasher);
+        set(entry, hasher, member, score);
         return found.is_none();
     }
     let is_before = |other: f64, name: &[u8]| other < score || (other == score && name < member);
     let rank = SortedSetRef::Packed(packed).partition_point(is_before);
-    let mut new = Vec::with_capacity(item_bytes_max(member.len()) + 9);
+    let mut new = Vec::with_capacity(pair_bytes_max(member));
     put_item(&mut new, member);
     put_score(&mut new, score);
     let (at, len) = (packed.offset_of(2 * rank), packed.len() + 2);
@@ -185,7 +229,7 @@ fn remove(entry: &mut Entry, hasher: &KeyHasher, member: &[u8]) -> bool {
         SortedSetRef::Packed(packed) => {
             let found = packed.find_text(member, 2);
             if let Some(place) = &found {
-                remove_pair(entry, place.index);
+                remove_pair(entry, place);
             }
             found.is_some()
         }
@@ -196,8 +240,8 @@ fn remove(entry: &mut Entry, hasher: &KeyHasher, member: &[u8]) -> bool {
     }
 }
 
-fn remove_pair(entry: &mut Entry, index: usize) {
+fn remove_pair(entry: &mut Entry, member: &Place) {
     let packed = items(entry.as_ref().bytes());
-    let (range, len) = (packed.range_of(index, 2), packed.len() - 2);
+    let (range, len) = (member.bytes.start..packed.place_after(member).bytes.end, packed.len() - 2);
     splice_items(entry, range, &[], len);
 }

@@ -65,6 +65,15 @@ struct Place {
     item: usize,
 }
 
+/// Adds the length of a new last item, and forgets the earliest if there are too many.
+#[inline]
+fn keep_last_len(last_lens: &mut Vec<u32>, len: usize) {
+    if last_lens.len() == LAST_LENS_MAX {
+        last_lens.drain(..LAST_LENS_MAX - LAST_LENS);
+    }
+    last_lens.push(u32::try_from(len).expect("an item is below 4 GiB"));
+}
+
 impl List {
     /// An empty list.
     pub fn new() -> Self {
@@ -133,8 +142,7 @@ impl List {
     pub fn splice<'i>(&mut self, index: usize, removed: usize, items: impl IntoIterator<Item = &'i [u8]>) {
         assert!(index <= self.len && removed <= self.len - index, "within the list");
         if index == self.len {
-            items.into_iter().for_each(|text| self.push(text));
-            return;
+            return self.push_all(items.into_iter());
         }
         let mut items = items.into_iter().peekable();
         let first = items.next();
@@ -162,6 +170,24 @@ impl List {
         }
     }
 
+    /// Appends items, with one change per run.
+    fn push_all<'i>(&mut self, items: impl Iterator<Item = &'i [u8]>) {
+        let mut items = items.peekable();
+        while let Some(text) = items.next() {
+            self.push(text);
+            let Some((group, run)) = items.peek().and_then(|_| self.last_run()) else { break };
+            let mut last_lens = std::mem::take(&mut self.last_lens);
+            self.change_run(group, run, |run| {
+                while let Some(text) = items.next_if(|text| run.has_room(item_bytes_max(text.len()))) {
+                    let before = run.bytes().len();
+                    run.push(text);
+                    keep_last_len(&mut last_lens, run.bytes().len() - before);
+                }
+            });
+            self.last_lens = last_lens;
+        }
+    }
+
     /// Appends an item.
     fn push(&mut self, text: &[u8]) {
         let place = self
@@ -186,7 +212,7 @@ impl List {
                 item_len
             }
         };
-        self.keep_last_len(item_len);
+        keep_last_len(&mut self.last_lens, item_len);
     }
 
     /// Does a [`Self::splice`] that touches one run only and leaves something of it, within its bound; returns
@@ -469,13 +495,6 @@ impl List {
         if !added.is_empty() || self.last_lens.is_empty() {
             self.know_last();
         }
-    }
-
-    fn keep_last_len(&mut self, len: usize) {
-        if self.last_lens.len() == LAST_LENS_MAX {
-            self.last_lens.drain(..LAST_LENS_MAX - LAST_LENS);
-        }
-        self.last_lens.push(u32::try_from(len).expect("an item is below 4 GiB"));
     }
 
     /// Collects the lengths of the last items by walking their run.

@@ -28,9 +28,18 @@ pub(crate) enum Content<'a> {
 /// What a key has for one attribute. A path may match several values.
 pub(crate) enum Field {
     Missing,
-    Texts(Vec<Vec<u8>>),
-    Numbers(Vec<f64>),
+    Texts(Vec<Vec<u8>>, Loads),
+    Numbers(Vec<f64>, Loads),
     Vector(Box<[f32]>),
+}
+
+/// What [`Content::load`] returns for a field.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Loads {
+    /// Its first value, so an index that has that value can answer in place of the key.
+    FirstValue,
+    /// Something that is indexed in another form, such as an array or a boolean.
+    Other,
 }
 
 /// A copy of what an index needs of a key.
@@ -155,10 +164,14 @@ impl<'a> Content<'a> {
                     return Ok(Field::Missing);
                 };
                 Ok(match (&attribute.kind, item.as_bytes()) {
-                    (Kind::Text { .. } | Kind::Tag { .. }, text) => Field::Texts(vec![text.into()]),
+                    (Kind::Text { .. } | Kind::Tag { .. }, text) => {
+                        Field::Texts(vec![text.into()], Loads::FirstValue)
+                    }
                     (_, []) => Field::Missing,
-                    (Kind::Numeric, text) => Field::Numbers(vec![number(text).ok_or("it is not a number")?]),
-                    (Kind::Geo, text) => Field::Numbers(vec![cell(text)?]),
+                    (Kind::Numeric, text) => {
+                        Field::Numbers(vec![number(text).ok_or("it is not a number")?], Loads::FirstValue)
+                    }
+                    (Kind::Geo, text) => Field::Numbers(vec![cell(text)?], Loads::Other),
                     (Kind::Vector(options), bytes) => Field::Vector(options.decode(bytes)?),
                 })
             }
@@ -198,10 +211,13 @@ fn json_field(nodes: &[Node<'_>], kind: &Kind) -> Result<Field, String> {
         return Err(TOO_MUCH.into());
     }
     let number = |node: Node<'_>| node.number().map(json::Number::as_f64).ok_or("it is not a number");
+    let is_scalar = nodes[0].string().is_some() || nodes[0].number().is_some();
+    let loads = if is_scalar { Loads::FirstValue } else { Loads::Other };
     Ok(match kind {
-        Kind::Numeric => Field::Numbers(values.map(number).collect::<Result<_, _>>()?),
+        Kind::Numeric => Field::Numbers(values.map(number).collect::<Result<_, _>>()?, loads),
         Kind::Geo => Field::Numbers(
             values.map(|node| cell(node.string().unwrap_or_default())).collect::<Result<_, _>>()?,
+            Loads::Other,
         ),
         Kind::Vector(options) => json_vector(options, values.map(number))?,
         Kind::Text { .. } | Kind::Tag { .. } => {
@@ -219,7 +235,7 @@ fn json_field(nodes: &[Node<'_>], kind: &Kind) -> Result<Field, String> {
                     return Err(TOO_MUCH.into());
                 }
             }
-            Field::Texts(texts)
+            Field::Texts(texts, loads)
         }
     })
 }
@@ -261,8 +277,8 @@ impl Field {
     fn bytes(&self) -> usize {
         64 + match self {
             Self::Missing => 0,
-            Self::Texts(texts) => texts.iter().map(|text| 32 + text.len()).sum(),
-            Self::Numbers(numbers) => 32 * numbers.len(),
+            Self::Texts(texts, _) => texts.iter().map(|text| 32 + text.len()).sum(),
+            Self::Numbers(numbers, _) => 32 * numbers.len(),
             Self::Vector(vector) => 4 * vector.len(),
         }
     }
@@ -271,15 +287,16 @@ impl Field {
 /// A hash of all but the components of vectors, which the index can compare.
 pub(crate) fn digest(fields: &[Field]) -> u64 {
     let add = |hash, bytes: &[u8]| xxh3_64_with_seed(bytes, hash);
+    let begin = |hash, count: usize, loads: Loads| add(add(hash, &[loads as u8]), &count.to_le_bytes());
     fields.iter().fold(0, |hash, field| match field {
         Field::Missing => add(hash, b"missing"),
         Field::Vector(_) => add(hash, b"vector"),
-        Field::Texts(texts) => {
-            texts.iter().fold(add(hash, &texts.len().to_le_bytes()), |hash, text| add(hash, text))
+        Field::Texts(texts, loads) => {
+            texts.iter().fold(begin(hash, texts.len(), *loads), |hash, text| add(hash, text))
         }
-        Field::Numbers(numbers) => numbers
+        Field::Numbers(numbers, loads) => numbers
             .iter()
-            .fold(add(hash, &numbers.len().to_le_bytes()), |hash, number| add(hash, &number.to_le_bytes())),
+            .fold(begin(hash, numbers.len(), *loads), |hash, number| add(hash, &number.to_le_bytes())),
     })
 }
 

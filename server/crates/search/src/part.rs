@@ -1,5 +1,6 @@
 //! What a shard is asked, and what it answers. Both are part of the peer protocol.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
@@ -188,6 +189,19 @@ impl Groups {
         quota: &mut Quota,
         pace: &Pace<'_>,
     ) -> Result<()> {
+        // Most rows belong to one group that exists. No group has a list in its key.
+        let key: Cow<'_, [Value]> = match grouping.keys[..] {
+            [column] => row[column..=column].into(),
+            _ => grouping.keys.iter().map(|column| row[*column].clone()).collect(),
+        };
+        if let Some(states) = self.0.get_mut(&key[..]) {
+            for (own, reducer) in states.iter_mut().zip(&grouping.reducers) {
+                let state = reducer.state_of(row);
+                pace.spend(state.bytes()).await?;
+                quota.charge(own.merge(state))?;
+            }
+            return pace.spend(32 + key.iter().map(Value::bytes).sum::<usize>()).await;
+        }
         let lists: Vec<_> = grouping.keys.iter().map(|column| row[*column].items()).collect();
         let combinations = lists.iter().fold(1_usize, |count, list| count.saturating_mul(list.len().max(1)));
         for mut rest in 0..combinations {

@@ -8,7 +8,7 @@ use super::rows::Rows;
 use crate::error::Result;
 use crate::order::SortKey;
 use crate::part::{Part, Row, Selection};
-use crate::request::{Cut, Pipeline};
+use crate::request::{Cut, Grouping, Pipeline};
 
 /// Documents and their rows, by their sort keys and then their keys.
 type Ranked = BTreeMap<(Vec<SortKey>, Vec<u8>), (u32, Row)>;
@@ -21,6 +21,9 @@ pub(super) async fn run(
     selection: Option<&Selection>,
 ) -> Result<Part> {
     rows.is_outline = matches!(selection, Some(Selection::Outlines));
+    if let Some(grouping) = pipeline.early().1 {
+        return groups(&rows, pipeline, grouping, found).await;
+    }
     let Some(cut) =
         pipeline.cut().filter(|_| matches!(selection, Some(Selection::Needed | Selection::Outlines)))
     else {
@@ -41,14 +44,38 @@ pub(super) async fn run(
 }
 
 async fn all(rows: &Rows<'_>, pipeline: &Pipeline, found: &RoaringBitmap) -> Result<Part> {
-    let (pace, grouping) = (rows.matcher.pace, pipeline.early().1);
-    let (mut part, mut quota) = (Part::default(), pace.quota());
+    let (mut part, mut quota) = (Part::default(), rows.matcher.pace.quota());
     for doc in found {
         let Some(row) = staged(rows, pipeline, doc).await? else { continue };
         part.total += 1;
-        match grouping {
-            Some(grouping) => part.groups.add(grouping, &row.values, &mut quota, pace).await?,
-            None => quota.charge(row.bytes()).map(|()| part.rows.push(row))?,
+        quota.charge(row.bytes())?;
+        part.rows.push(row);
+    }
+    Ok(part)
+}
+
+/// Reads a document's key only if the index lacks a value that the stages need.
+async fn groups(
+    rows: &Rows<'_>,
+    pipeline: &Pipeline,
+    grouping: &Grouping,
+    found: &RoaringBitmap,
+) -> Result<Part> {
+    let pace = rows.matcher.pace;
+    let stages: Vec<_> = pipeline.early().0.collect();
+    let (mut part, mut quota) = (Part::default(), pace.quota());
+    let mut row = Row::default();
+    for doc in found {
+        if let Some(cost) = rows.fill_from_index(doc, &mut row.values) {
+            pace.spend(cost).await?;
+        } else if let Some((loaded, _)) = rows.of(doc).await? {
+            row = Row { values: loaded.values, ..Row::default() };
+        } else {
+            continue;
+        }
+        if row.passes(stages.iter().copied(), pace).await? {
+            part.total += 1;
+            part.groups.add(grouping, &row.values, &mut quota, pace).await?;
         }
     }
     Ok(part)

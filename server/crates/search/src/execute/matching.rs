@@ -1,5 +1,6 @@
 //! Finds the documents that a query matches.
 
+mod fuzzy;
 mod proximity;
 
 use std::ops::RangeInclusive;
@@ -55,6 +56,9 @@ impl<'a> Matcher<'a> {
             found.extend(terms.id(text).filter(|id| !found.contains(id)));
             return Ok(found);
         }
+        if let Pattern::Fuzzy(edits) = pattern {
+            return fuzzy::similar_terms(terms, text, *edits, self.pace).await;
+        }
         let infix = memchr::memmem::Finder::new(text);
         let has_prefix = matches!(pattern, Pattern::Prefix | Pattern::Wildcard(_));
         for (term, id) in terms.starting_at(if has_prefix { text } else { b"" }) {
@@ -62,10 +66,9 @@ impl<'a> Matcher<'a> {
                 Pattern::Prefix if !term.starts_with(text) => break,
                 Pattern::Suffix => term.ends_with(text),
                 Pattern::Infix => infix.find(term).is_some(),
-                Pattern::Fuzzy(edits) => self.is_similar(text, term, *edits).await,
                 Pattern::Wildcard(_) if !term.starts_with(text) => break,
                 Pattern::Wildcard(globs) => self.fits(globs, &String::from_utf8_lossy(term)).await?,
-                Pattern::Prefix | Pattern::Exact | Pattern::Stem(_) => true,
+                Pattern::Prefix | Pattern::Exact | Pattern::Stem(_) | Pattern::Fuzzy(_) => true,
             };
             found.extend(is_match.then_some(id));
             if found.len() > EXPANSIONS_MAX {
@@ -74,16 +77,6 @@ impl<'a> Matcher<'a> {
             self.pace.spend(50 + term.len() / 4).await?;
         }
         Ok(found)
-    }
-
-    /// Whether so many insertions, deletions and replacements of characters make the word into the term.
-    async fn is_similar(&self, word: &[u8], term: &[u8], edits: usize) -> bool {
-        let (Ok(word), Ok(term)) = (str::from_utf8(word), str::from_utf8(term)) else { return false };
-        if term.is_empty() || word.chars().count().abs_diff(term.chars().count()) > edits {
-            return false;
-        }
-        self.pace.work(50 + 2 * word.len() * term.len()).await;
-        strsim::levenshtein(word, term) <= edits
     }
 
     /// Whether a term fits a wildcard pattern. After a mismatch, only the last `*` needs to take more.

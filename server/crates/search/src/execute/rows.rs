@@ -108,6 +108,27 @@ impl<'a> Rows<'a> {
         }
     }
 
+    /// Sets the columns that stages read, without reading the key. Returns the cost, or `None` if the index lacks one of them.
+    #[inline]
+    pub(super) fn fill_from_index(&self, doc: u32, values: &mut Vec<Value>) -> Option<usize> {
+        let index = self.matcher.index;
+        let mut cost = 0;
+        values.clear();
+        for (column, source) in self.request.sources.iter().enumerate() {
+            let (value, more) = match source.as_ref().filter(|_| self.request.operands.contains(&column)) {
+                Some(Source::Attribute(at)) => {
+                    (index.fields[*at].loaded_value(&index.definition.attributes[*at], doc)?, 0)
+                }
+                Some(Source::Other(..)) => return None,
+                Some(source) => self.computed(doc, source),
+                None => (Value::Null, 0),
+            };
+            cost += more + value.bytes();
+            values.push(value);
+        }
+        Some(cost)
+    }
+
     fn wants(&self, column: usize) -> bool {
         !self.is_outline || self.request.operands.contains(&column)
     }
@@ -186,7 +207,9 @@ impl<'a> Rows<'a> {
                     cost,
                 )
             }
-            Source::Attribute(at) => (index.fields[*at].sort_value(doc), 30),
+            Source::Attribute(at) => {
+                (index.fields[*at].sort_value(&index.definition.attributes[*at], doc), 30)
+            }
             Source::Other(..) => (Value::Null, 0),
         }
     }

@@ -6,7 +6,7 @@ use super::numbers::Numbers;
 use super::terms::{GAP, Terms};
 use crate::column::Column;
 use crate::definition::{Attribute, Definition, Flag, Kind};
-use crate::document::Field;
+use crate::document::{Field, Loads};
 use crate::pace::Pace;
 use crate::text::Splitter;
 use crate::value::Value;
@@ -23,8 +23,33 @@ pub(crate) struct FieldIndex {
     pub(crate) numbers: Numbers,
     pub(crate) vectors: Option<Box<Vectors>>,
     /// The first text of each document, if the attribute is `SORTABLE`.
-    sort_texts: Column<Option<Box<[u8]>>>,
-    sort_bytes: usize,
+    first_texts: Texts,
+    /// The sort keys of those that are not ASCII. The others take no longer to fold than to copy.
+    sort_keys: Texts,
+    /// The documents with [`Loads::Other`].
+    loading_otherwise: RoaringBitmap,
+}
+
+/// At most one text per document.
+#[derive(Default)]
+struct Texts {
+    column: Column<Option<Box<[u8]>>>,
+    bytes: usize,
+}
+
+impl Texts {
+    #[inline]
+    fn get(&self, doc: u32) -> Option<&[u8]> {
+        self.column.get(doc)?.as_deref()
+    }
+
+    fn set(&mut self, doc: u32, new: Option<Box<[u8]>>) {
+        let bytes = |text: &Option<Box<[u8]>>| text.as_ref().map_or(0, |text| 24 + text.len());
+        if new.is_some() || doc < self.column.len() {
+            self.bytes += bytes(&new);
+            self.bytes -= bytes(&std::mem::replace(&mut self.column[doc], new));
+        }
+    }
 }
 
 impl FieldIndex {
@@ -39,17 +64,35 @@ impl FieldIndex {
     }
 
     pub(super) fn bytes(&self, docs: usize) -> usize {
-        let others = || self.terms.bytes() + self.numbers.bytes() + self.sort_bytes + DOC_BYTES * docs;
+        let texts = self.first_texts.bytes + self.sort_keys.bytes;
+        let others = || self.terms.bytes() + self.numbers.bytes() + texts + DOC_BYTES * docs;
         self.vectors.as_ref().map_or_else(others, |vectors| vectors.bytes())
     }
 
     /// What a document is sorted by, for a number or a `SORTABLE` text.
     #[inline]
-    pub(crate) fn sort_value(&self, doc: u32) -> Value {
-        match (self.numbers.of(doc).first(), self.sort_texts.get(doc)) {
-            (Some(number), _) => Value::Number(*number),
-            (_, Some(Some(text))) => Value::Text(text.to_vec()),
+    pub(crate) fn sort_value(&self, attribute: &Attribute, doc: u32) -> Value {
+        if let Some(number) = self.numbers.of(doc).first() {
+            return Value::Number(*number);
+        }
+        match (self.sort_keys.get(doc), self.first_texts.get(doc)) {
+            (Some(key), _) => Value::Text(key.to_vec()),
+            (_, Some(text)) => Value::Text(attribute.sort_text(text)),
             _ => Value::Null,
+        }
+    }
+
+    /// What an aggregation would load from the document's key, if the index has it.
+    #[inline]
+    pub(crate) fn loaded_value(&self, attribute: &Attribute, doc: u32) -> Option<Value> {
+        match attribute.kind {
+            _ if self.loading_otherwise.contains(doc) => None,
+            // A missing number may be an empty text in the key.
+            Kind::Numeric => self.numbers.of(doc).first().copied().map(Value::Number),
+            Kind::Text { .. } | Kind::Tag { .. } if attribute.has(Flag::Sortable) => {
+                Some(self.first_texts.get(doc).map_or(Value::Null, |text| Value::Text(text.into())))
+            }
+            _ => None,
         }
     }
 
@@ -65,14 +108,20 @@ impl FieldIndex {
             Field::Missing => self.present.remove(doc),
             _ => self.present.insert(doc),
         };
+        match field {
+            Field::Texts(_, Loads::Other) | Field::Numbers(_, Loads::Other) => {
+                self.loading_otherwise.insert(doc)
+            }
+            _ => self.loading_otherwise.remove(doc),
+        };
         match (&mut self.vectors, field) {
             (Some(vectors), Field::Vector(vector)) => vectors.set(doc, Some(vector)),
             (Some(vectors), _) => vectors.set(doc, None),
-            (None, Field::Numbers(numbers)) => self.numbers.set(doc, numbers, pace).await,
+            (None, Field::Numbers(numbers, _)) => self.numbers.set(doc, numbers, pace).await,
             (None, _) if matches!(attribute.kind, Kind::Numeric | Kind::Geo) => {
                 self.numbers.set(doc, Vec::new(), pace).await
             }
-            (None, Field::Texts(texts)) => {
+            (None, Field::Texts(texts, _)) => {
                 return self.set_texts((definition, attribute), doc, &texts, pace).await;
             }
             (None, _) => return self.set_texts((definition, attribute), doc, &[], pace).await,
@@ -88,10 +137,10 @@ impl FieldIndex {
         pace: &Pace<'_>,
     ) -> usize {
         if attribute.has(Flag::Sortable) {
-            let bytes = |text: &Option<Box<[u8]>>| text.as_ref().map_or(0, |text| 24 + text.len());
-            let new = texts.first().map(|text| attribute.sort_text(text).into());
-            self.sort_bytes += bytes(&new);
-            self.sort_bytes -= bytes(&std::mem::replace(&mut self.sort_texts[doc], new));
+            let is_slow_to_fold = |text: &&Vec<u8>| !text.is_ascii() && !attribute.has(Flag::Unnormalized);
+            self.first_texts.set(doc, texts.first().map(|text| text[..].into()));
+            self.sort_keys
+                .set(doc, texts.first().filter(is_slow_to_fold).map(|text| attribute.sort_text(text).into()));
         }
         self.terms.remove(doc, pace).await;
         let (mut terms, mut words) = (Vec::new(), 0);

@@ -15,7 +15,7 @@ use roaring::RoaringBitmap;
 
 pub(crate) use self::backlog::Backlog;
 pub(crate) use self::field::FieldIndex;
-pub(crate) use self::terms::Postings;
+pub(crate) use self::terms::{Postings, Terms};
 use crate::column::Column;
 use crate::definition::Definition;
 use crate::document::{Document, Field, digest};

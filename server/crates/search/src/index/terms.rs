@@ -64,7 +64,7 @@ impl Terms {
     }
 
     /// The terms from this one on, in order.
-    pub(crate) fn starting_at(&self, first: &[u8]) -> impl Iterator<Item = (&[u8], u32)> {
+    pub(crate) fn starting_at(&self, first: &[u8]) -> impl Iterator<Item = (&[u8], u32)> + use<'_> {
         self.ids.range::<[u8], _>((Bound::Included(first), Bound::Unbounded)).map(|(term, id)| (&**term, *id))
     }
 

@@ -37,6 +37,7 @@ pub(crate) struct Shard {
     locked: RefCell<SlotMask>,
     on_pause: Option<Hook>,
     pauses_left: Cell<u64>,
+    reads: Cell<usize>,
     catalog: Catalog,
     indexes: Indexes,
 }
@@ -53,6 +54,7 @@ impl Shard {
             locked: RefCell::default(),
             on_pause: None,
             pauses_left: Cell::new(u64::MAX),
+            reads: Cell::new(0),
             catalog: Catalog::new(&[stored]),
             indexes: Indexes::default(),
         };
@@ -128,6 +130,7 @@ impl Host for Shard {
     }
 
     fn read(&self, slot: SlotId, _: Database, read: &mut dyn FnMut(&Keys, &KeyHasher)) -> bool {
+        self.reads.update(|reads| reads + 1);
         let is_free = !self.locked.borrow().contains(slot);
         is_free.then(|| read(self.tables.borrow().get(&slot).unwrap_or(&Keys::new()), &self.hasher)).is_some()
     }

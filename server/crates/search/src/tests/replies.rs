@@ -292,3 +292,25 @@ fn a_sorted_aggregation_has_ten_rows_unless_it_asks_for_more() {
         assert_eq!(text(&reply.unwrap()).matches("(n").count(), rows, "{line}");
     }
 }
+
+#[test]
+fn groups_of_sortable_attributes_keep_their_case_and_read_no_key() {
+    let grouped = |sortable| {
+        let shard = Shard::new(&format!("SCHEMA colour TAG{sortable} price NUMERIC"));
+        for (number, colour) in ["Red", "red", "Red", "GRÜN", " a, B", ""].into_iter().enumerate() {
+            shard.put(&number.to_string(), &[("colour", colour.as_bytes()), ("price", b"1.50")], None);
+        }
+        shard.put("plain", &[("price", b"2")], None);
+        let words = "* APPLY @price*2 AS price GROUPBY 1 @colour REDUCE SUM 1 @price AS sum";
+        let words: Vec<_> = words.split(' ').map(str::as_bytes).collect();
+        shard.run("FT.AGGREGATE", &words).unwrap();
+        shard.reads.set(0);
+        (text(&shard.run("FT.AGGREGATE", &words).unwrap()), shard.reads.get())
+    };
+    let (loaded, reads) = grouped("");
+    assert!(
+        reads == 7 && loaded.contains("(colour GRÜN sum 3) (colour Red sum 6) (colour red sum 3)"),
+        "{loaded}"
+    );
+    assert_eq!(grouped(" SORTABLE"), (loaded, 0));
+}

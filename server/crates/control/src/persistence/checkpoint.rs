@@ -178,6 +178,7 @@ impl Checkpoints {
             log_records: totals.log_records,
             used_bytes_then: self.used_bytes.load(Ordering::Relaxed),
             used_bytes: totals.used_bytes,
+            is_moving: self.view.map().state.plan.is_some(),
         };
         let percentage = u64::from(settings.auto_checkpoint_percentage);
         // Shards replay their logs side by side, so a start may find all at their largest at once.

@@ -14,6 +14,8 @@ use carousel_wal::segment::SEGMENT_BYTES;
 const RECORD_COST_BYTES: u64 = 1024;
 /// The least that must be gained, in `auto-aof-rewrite-min-size`. With records of up to 300 bytes a log of that size is enough.
 const LEAST_GAIN: u64 = 4;
+/// While slots move, the log may grow so many times as much.
+const MOVE_PATIENCE: u64 = 3;
 
 /// How data and log have changed since the last checkpoint; over all shards.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -28,11 +30,16 @@ pub(crate) struct Growth {
     pub(crate) used_bytes_then: u64,
     /// And takes now.
     pub(crate) used_bytes: u64,
+    /// The cluster is moving slots.
+    pub(crate) is_moving: bool,
 }
 
 impl Growth {
     /// Is it time for another, by `auto-aof-rewrite-percentage` and `auto-aof-rewrite-min-size`?
     pub(crate) fn wants_checkpoint(&self, percentage: u64, min_bytes: u64) -> bool {
+        // A move frees data on all its sources at once, and fills the log of its target. Their checkpoints would compete with the
+        // move, and be outdated by it.
+        let percentage = if self.is_moving { percentage * MOVE_PATIENCE } else { percentage };
         let part = |of: u64| u128::from(of) * u128::from(percentage) / 100;
         let has_grown = self.log_bytes > 0
             && u128::from(self.log_bytes) >= part(self.checkpoint_bytes)
@@ -112,6 +119,7 @@ mod tests {
             log_records: added + replaced,
             used_bytes_then: keys * in_memory,
             used_bytes: (keys + added) * in_memory,
+            is_moving: false,
         };
         growth.wants_checkpoint(100, MIN_BYTES)
     }
@@ -188,6 +196,21 @@ mod tests {
     }
 
     #[test]
+    fn a_move_postpones_a_checkpoint_but_does_not_let_the_log_grow_without_bound() {
+        let quarter_moved = Growth {
+            checkpoint_bytes: 0,
+            log_bytes: 600 * MIB,
+            log_records: 300_000,
+            used_bytes_then: 0,
+            used_bytes: 450 * MIB,
+            is_moving: true,
+        };
+        assert!(!quarter_moved.wants_checkpoint(100, MIN_BYTES));
+        assert!(Growth { is_moving: false, ..quarter_moved }.wants_checkpoint(100, MIN_BYTES));
+        assert!(Growth { log_bytes: 1200 * MIB, ..quarter_moved }.wants_checkpoint(100, MIN_BYTES));
+    }
+
+    #[test]
     fn no_percentage_is_no_checkpoint_and_data_that_went_counts_as_gained() {
         let growth = Growth {
             checkpoint_bytes: 100 * MIB,
@@ -195,6 +218,7 @@ mod tests {
             log_records: 0,
             used_bytes_then: 300 * MIB,
             used_bytes: MIB,
+            is_moving: false,
         };
         assert!(growth.wants_checkpoint(100, MIN_BYTES));
         assert!(!growth.wants_checkpoint(0, MIN_BYTES));

@@ -91,8 +91,8 @@ pub const TABLE: &[SettingSpec] = &[
         .unit("%")
         .doc(
             "Take a checkpoint and trim the log when the log has grown by this percentage of the last \
-             checkpoint's size. The node waits longer if the log holds mostly large values that are still \
-             current. 0 turns this off.",
+             checkpoint's size. The node waits longer while slots move, and if the log holds mostly large \
+             values that are still current. 0 turns this off.",
         ),
     live("auto-aof-rewrite-min-size", "64mb", number!(Memory, auto_checkpoint_min_bytes, 0, i64::MAX))
         .unit("bytes")

@@ -21,7 +21,7 @@ pub const RECORD_TOO_LONG: &str =
 pub const TRANSACTION_BYTES_MAX: usize = 1 << 30;
 
 /// Bytes of a collection that is copied in steps, and their like, that one step copies: about half a millisecond.
-pub const COPY_STEP_BYTES: usize = 16 * 1024;
+pub const COPY_STEP_BYTES: usize = 64 * 1024;
 
 /// The shortest and the longest ttl of a session, in milliseconds.
 pub const SESSION_TTL_MS: std::ops::RangeInclusive<u32> = 1_000..=600_000;

@@ -228,21 +228,52 @@ impl Operation {
         }
     }
 
-    /// Joins another source to what came of those before; the shorter of both counts as filled up with zeros.
-    fn join(self, result: &mut Vec<u8>, source: &[u8]) {
-        if result.len() < source.len() {
-            result.resize(source.len(), 0);
+    /// Sources that are shorter than the longest count as filled up with zeros.
+    fn apply(self, mut first: &[u8], mut others: Vec<&[u8]>) -> Vec<u8> {
+        /// A block of the result stays in the processor's cache while all sources are joined to it.
+        const BLOCK_BYTES: usize = 16 * 1024;
+        fn next_block<'a>(source: &mut &'a [u8]) -> &'a [u8] {
+            source.split_off(..source.len().min(BLOCK_BYTES)).unwrap_or_default()
         }
-        let (common, rest) = result.split_at_mut(source.len());
+        let len = others.iter().map(|source| source.len()).fold(first.len(), usize::max);
+        let mut result = Vec::with_capacity(len);
+        for start in (0..len).step_by(BLOCK_BYTES) {
+            result.extend_from_slice(next_block(&mut first));
+            result.resize(len.min(start + BLOCK_BYTES), 0);
+            self.join(&mut result[start..], others.iter_mut().map(next_block));
+            // One source that has ended stands for all of them.
+            others.dedup_by(|a, b| a.is_empty() && b.is_empty());
+        }
+        result
+    }
+
+    /// Joins the other sources, which are not longer, to the first.
+    fn join<'a>(self, first: &mut [u8], others: impl Iterator<Item = &'a [u8]>) {
+        use kernels::combine;
         match self {
-            Self::Diff => kernels::combine(common, source, |byte, other| byte & !other),
+            Self::Not => kernels::invert(first),
+            Self::Or => others.for_each(|other| combine(first, other, |a, b| a | b)),
+            Self::Xor => others.for_each(|other| combine(first, other, |a, b| a ^ b)),
+            Self::Diff => others.for_each(|other| combine(first, other, |a, b| a & !b)),
             Self::And => {
-                kernels::combine(common, source, |byte, other| byte & other);
-                rest.fill(0);
+                for other in others {
+                    combine(first, other, |a, b| a & b);
+                    first[other.len()..].fill(0);
+                }
             }
-            Self::Or => kernels::combine(common, source, |byte, other| byte | other),
-            Self::Xor => kernels::combine(common, source, |byte, other| byte ^ other),
-            Self::Not | Self::Diff1 | Self::AndOr | Self::One => unreachable!("it is made of the others"),
+            Self::Diff1 | Self::AndOr => {
+                let mut any = vec![0; first.len()];
+                others.for_each(|other| combine(&mut any, other, |a, b| a | b));
+                if matches!(self, Self::Diff1) {
+                    kernels::invert(first);
+                }
+                combine(first, &any, |a, b| a & b);
+            }
+            Self::One => {
+                let mut several = vec![0; first.len()];
+                others.for_each(|other| kernels::accumulate(first, &mut several, other));
+                combine(first, &several, |a, b| a & !b);
+            }
         }
     }
 }
@@ -264,36 +295,13 @@ fn bitop(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
         }
         _ => {}
     }
-    // `others` has the bits of all sources but the first, or for `ONE` those that several sources have.
-    let (mut result, mut others) = (Vec::new(), Vec::new());
-    for index in FIRST_SOURCE..argv.len() {
-        let (at, key) = exec.key_of_any_slot(argv, index);
-        let source = exec.read_as::<&[u8]>(at, key)?.unwrap_or_default();
-        match operation {
-            _ if index == FIRST_SOURCE => result.extend_from_slice(source),
-            Operation::Diff1 | Operation::AndOr => Operation::Or.join(&mut others, source),
-            Operation::One => {
-                others.resize(result.len(), 0);
-                others
-                    .iter_mut()
-                    .zip(&result)
-                    .zip(source)
-                    .for_each(|((several, seen), byte)| *several |= seen & byte);
-                Operation::Or.join(&mut result, source);
-            }
-            _ => operation.join(&mut result, source),
-        }
+    let places: Vec<_> = (FIRST_SOURCE..argv.len()).map(|index| exec.key_of_any_slot(argv, index)).collect();
+    for (at, key) in &places {
+        exec.read_as::<&[u8]>(*at, key)?;
     }
-    match operation {
-        Operation::Not => result.iter_mut().for_each(|byte| *byte = !*byte),
-        Operation::AndOr => Operation::And.join(&mut result, &others),
-        Operation::One => Operation::Diff.join(&mut result, &others),
-        Operation::Diff1 => {
-            Operation::Diff.join(&mut others, &result);
-            result = others;
-        }
-        _ => {}
-    }
+    let held = |(at, key)| exec.tables.peek(at, key, exec.now.unix_ms).and_then(|entry| entry.string());
+    let sources: Vec<_> = places.into_iter().map(|place| held(place).unwrap_or_default()).collect();
+    let result = operation.apply(sources[0], sources[1..].to_vec());
     let (at, key) = exec.key_of_any_slot(argv, 2);
     if result.is_empty() {
         exec.tables.remove(at, key, exec.effects);

@@ -23,10 +23,10 @@ const SLOTS_COMPARED: usize = 8;
 /// Bytes of an effect that clears a slot and database, at most.
 const CLEAR_BYTES: usize = 8;
 
-/// The shard's slots that this node serves.
+/// The shard's slots that this node serves, and that have keys or coordination state.
 fn owned_slots(exec: &Exec<'_>) -> impl Iterator<Item = SlotId> {
     let owned = exec.owned;
-    exec.tables.slots().filter(move |&slot| owned(slot))
+    exec.tables.used_slots().filter(move |&slot| owned(slot))
 }
 
 /// Those of them that may have keys of the selected database.
@@ -80,8 +80,9 @@ pub(super) fn keys(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
 
 /// Counts keys whose time has passed until they are removed, as Redis does.
 pub(super) fn dbsize(exec: &mut Exec<'_>) -> Outcome {
-    let keys: usize =
-        slots_of_database(exec).into_iter().map(|slot| exec.tables.table(slot, exec.database).len()).sum();
+    let keys = exec.tables.keys_in(exec.database).filter(|_| exec.is_alone).unwrap_or_else(|| {
+        slots_of_database(exec).into_iter().map(|slot| exec.tables.table(slot, exec.database).len()).sum()
+    });
     exec.reply.integer(keys as i64);
     Ok(())
 }
@@ -171,7 +172,10 @@ fn random_slot(exec: &mut Exec<'_>) -> Option<SlotId> {
     let keys = |slot| if owned(slot) { exec.tables.table(slot, exec.database).len() } else { 0 };
     match draw(roll, || some.into_iter().map(keys)) {
         Some(drawn) => Some(some[drawn]),
-        None => slots.slot_at(draw(roll, || slots.iter().map(keys))?),
+        None => {
+            let used = slots_of_database(exec);
+            Some(used[draw(roll, || used.iter().copied().map(keys))?])
+        }
     }
 }
 

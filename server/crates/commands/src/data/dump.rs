@@ -63,7 +63,7 @@ pub struct DumpPiece {
 /// millisecond at most. `None` where the value is not of the position's type, or shorter.
 pub fn dump_piece(value: Value<'_>, hasher: &KeyHasher, from: Option<DumpPosition>) -> Option<DumpPiece> {
     /// As long as it takes to copy that many items.
-    const TEXT_BYTES: usize = 16 * limits::COPY_STEP_BYTES;
+    const TEXT_BYTES: usize = 4 * limits::COPY_STEP_BYTES;
     let mut bytes = Vec::new();
     let from = match (from, value, ItemPosition::start_of(value)) {
         (Some(from), ..) => from,

@@ -57,6 +57,31 @@ pub(super) fn combine(target: &mut [u8], source: &[u8], operation: impl Fn(u8, u
     );
 }
 
+/// Flips all bits.
+pub(super) fn invert(bytes: &mut [u8]) {
+    vectorized(
+        #[inline(always)]
+        || {
+            for byte in bytes {
+                *byte = !*byte;
+            }
+        },
+    );
+}
+
+/// Sets the bits of `source` in `once`, and in `several` if `once` has them already.
+pub(super) fn accumulate(once: &mut [u8], several: &mut [u8], source: &[u8]) {
+    vectorized(
+        #[inline(always)]
+        || {
+            for ((once, several), byte) in once.iter_mut().zip(several).zip(source) {
+                *several |= *once & byte;
+                *once |= byte;
+            }
+        },
+    );
+}
+
 /// Raises each value to its counterpart in `packed`, which has 6 bits for each from the lowest bit on. Returns the highest value.
 pub(super) fn raise_to_packed(values: &mut [u8], packed: &[u8]) -> u8 {
     const BLOCK: usize = 1024;
@@ -175,6 +200,18 @@ mod tests {
             let highest = raise_to_packed(&mut raised, &packed);
             assert!((0..len).all(|at| raised[at] == first[at].max(second[at])));
             assert_eq!(highest, raised.into_iter().max().unwrap_or(0));
+        });
+    }
+
+    #[test]
+    fn bits_are_inverted_and_accumulated_as_byte_by_byte() {
+        for_inputs(0xFF, |first, second| {
+            let (mut once, mut several) = (first.to_vec(), vec![1; first.len()]);
+            accumulate(&mut once, &mut several, second);
+            invert(&mut once);
+            for at in 0..first.len() {
+                assert_eq!((once[at], several[at]), (!(first[at] | second[at]), first[at] & second[at] | 1));
+            }
         });
     }
 }

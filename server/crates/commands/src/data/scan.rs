@@ -196,7 +196,7 @@ pub(super) fn step<'t, T>(
 /// The head of a reply of the SCAN family: a cursor, then so many elements, which follow.
 pub(super) fn reply_items(reply: &mut ReplyWriter<'_>, cursor: u64, len: usize) {
     reply.array(2);
-    reply.bulk(cursor.to_string().as_bytes());
+    reply.bulk(itoa::Buffer::new().format(cursor).as_bytes());
     reply.array(len);
 }
 
@@ -236,7 +236,8 @@ pub(super) fn scan(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
         }
         from = next;
         if next.is_none() {
-            local_index += 1;
+            let following = local_index as usize + 1;
+            local_index = exec.tables.next_used_index(following).unwrap_or(slots.len()) as u64;
         }
     }
     let is_shard_done = local_index >= slots.len() as u64;

@@ -305,11 +305,18 @@ fn combine(
             {}
         }
         Operation::Union => {
-            let mut seen = MemberMap::new(hasher, sets.iter().flatten().map(SetRef::len));
-            for member in sets.into_iter().flatten().flat_map(|set| set.iter()) {
-                if seen.try_insert(member, ()).is_ok() && !take(member) {
-                    return;
-                }
+            // A big first set is its own index, and nothing is looked up among the last set's members. So two big sets need no map.
+            let sets: Vec<_> = sets.into_iter().flatten().collect();
+            let (indexed, others) = sets.split_at(usize::from(matches!(sets[..], [SetRef::Big(_), ..])));
+            let (mapped, last) = others.split_at(others.len().saturating_sub(1));
+            let is_new =
+                |member: &Item<'_>| !indexed.iter().any(|set| set.contains(hasher, member.as_bytes()));
+            let mut seen = MemberMap::new(hasher, mapped.iter().map(SetRef::len));
+            let of_mapped = mapped.iter().flat_map(SetRef::iter).filter(is_new);
+            let of_mapped = of_mapped.filter(|member| seen.try_insert(*member, ()).is_ok());
+            if indexed.iter().flat_map(SetRef::iter).chain(of_mapped).all(&mut *take) {
+                let of_last = last.iter().flat_map(SetRef::iter).filter(is_new);
+                of_last.filter(|member| !seen.contains(member.as_bytes())).all(take);
             }
         }
         Operation::Difference => {

@@ -21,6 +21,41 @@ impl Count {
     }
 }
 
+/// The slots that have keys. A small database uses few of them.
+pub(super) struct UsedSlots {
+    used: SlotSet,
+    /// By slot, the number of its tables that are not empty.
+    tables: Box<[u32]>,
+}
+
+impl UsedSlots {
+    pub(super) fn new(slots: usize) -> Self {
+        Self { used: SlotSet::new(slots), tables: vec![0; slots].into() }
+    }
+
+    pub(super) fn next_from(&self, index: usize) -> Option<usize> {
+        self.used.next_from(index)
+    }
+
+    /// Records a change of one table.
+    #[inline]
+    pub(super) fn record(&mut self, index: usize, before: Count, after: Count) {
+        match (before.keys, after.keys) {
+            (0, 1..) => {
+                self.tables[index] += 1;
+                self.used.insert(index);
+            }
+            (1.., 0) => {
+                self.tables[index] -= 1;
+                if self.tables[index] == 0 {
+                    self.used.remove(index);
+                }
+            }
+            _ => {}
+        }
+    }
+}
+
 /// The counts of the users' databases. Slots are named by their numbers on the shard.
 #[derive(Clone)]
 pub(super) struct KeyCounts {
@@ -42,6 +77,12 @@ impl KeyCounts {
 
     pub(super) fn includes(&self, index: usize) -> bool {
         !self.excluded.contains(index)
+    }
+
+    /// A database's keys, if no slot is excluded.
+    pub(super) fn of_all_slots(&self, database: Database) -> Option<usize> {
+        let keys = self.by_database.get(database.index()).map_or(0, |count| count.keys);
+        self.excluded.next_from(0).is_none().then_some(keys)
     }
 
     /// The databases that have keys in the included slots, in order.

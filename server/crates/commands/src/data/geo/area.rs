@@ -30,6 +30,8 @@ impl Area {
     /// The distance from the centre to a point inside; `None` for one outside.
     pub(super) fn distance_m(&self, point: Point) -> Option<f64> {
         match self.shape {
+            // This needs no trigonometry. The added metre covers the rounding of the exact formula.
+            Shape::Circle { radius_m } if self.centre.north_south_distance_m(point) > radius_m + 1.0 => None,
             Shape::Circle { radius_m } => {
                 Some(self.centre.distance_m(point)).filter(|found| *found <= radius_m)
             }

@@ -5,8 +5,6 @@ mod grid;
 mod query;
 mod search;
 
-use std::fmt::Write as _;
-
 use arrayvec::ArrayString;
 use carousel_protocol::command_table::{CommandId, CommandSpec};
 use carousel_protocol::resp::{Argv, ReplyWriter};
@@ -133,9 +131,45 @@ fn reply_distance(reply: &mut ReplyWriter<'_>, distance: f64) {
     reply.bulk(fixed_text(distance, 4).as_bytes());
 }
 
-fn fixed_text(value: f64, decimals: usize) -> ArrayString<40> {
+/// The text of `{value:.decimals$}` for a coordinate or a distance on Earth, with up to 17 decimals. Those fit 128-bit integers,
+/// which are several times as fast as the general algorithm.
+fn fixed_text(value: f64, decimals: u32) -> ArrayString<40> {
+    const FRACTION_BITS: u32 = f64::MANTISSA_DIGITS - 1;
+    let bits = value.abs().to_bits();
+    // The magnitude is `mantissa / 2^shift`. Whatever needs a longer shift rounds to zero.
+    let mantissa = bits & ((1 << FRACTION_BITS) - 1) | 1 << FRACTION_BITS;
+    let shift = 1075_u64.saturating_sub(bits >> FRACTION_BITS).clamp(1, 127);
+    let unit = 10_u64.pow(decimals);
+    let exact = u128::from(mantissa) * u128::from(unit);
+    // A tie rounds to the even neighbour.
+    let rounded = ((exact + (1 << (shift - 1)) - 1 + (exact >> shift & 1)) >> shift) as u64;
+    let mut digits = itoa::Buffer::new();
     let mut text = ArrayString::new();
-    write!(text, "{value:.decimals$}")
-        .expect("coordinates and distances on Earth have at most 9 whole digits");
+    if value.is_sign_negative() {
+        text.push('-');
+    }
+    text.push_str(digits.format(rounded / unit));
+    text.push('.');
+    // The unit's 1 keeps the leading zeros.
+    text.push_str(&digits.format(unit + rounded % unit)[1..]);
     text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::fixed_text;
+
+    #[test]
+    fn fixed_decimals_are_those_of_the_standard_library() {
+        let spread = (1..20_000).map(|step| (f64::from(step) * 0.618_033_988_749).fract() * 360.0 - 180.0);
+        let halves = (0..80).flat_map(|power| [1.0, 3.0, -5.0].map(|odd| odd / 2_f64.powi(power)));
+        for value in
+            spread.chain(halves).chain([0.0, -0.0, 180.0, -180.0, 0.999_999, f64::MIN_POSITIVE / 2.0])
+        {
+            assert_eq!(*fixed_text(value, 17), format!("{value:.17}"));
+            for distance in [value, value * 400_000.0] {
+                assert_eq!(*fixed_text(distance, 4), format!("{distance:.4}"));
+            }
+        }
+    }
 }

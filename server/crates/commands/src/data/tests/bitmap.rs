@@ -316,3 +316,32 @@ proptest! {
         prop_assert_eq!(found, expected);
     }
 }
+
+#[test]
+fn bitop_joins_sources_that_end_in_different_blocks() {
+    type Rule = fn(u8, u8, u8) -> u8;
+    let rules: [(&str, Rule); 7] = [
+        ("AND", |a, b, c| a & b & c),
+        ("OR", |a, b, c| a | b | c),
+        ("XOR", |a, b, c| a ^ b ^ c),
+        ("DIFF", |a, b, c| a & !(b | c)),
+        ("DIFF1", |a, b, c| !a & (b | c)),
+        ("ANDOR", |a, b, c| a & (b | c)),
+        ("ONE", |a, b, c| (a ^ b ^ c) & !(a & b & c)),
+    ];
+    let (mut shard, mut dice) = (TestShard::new(), crate::keyspace::dice::Dice::new(1));
+    for lens in [[50_000, 100, 16_384], [20_000, 50_000, 33_000]] {
+        let sources = lens.map(|len| (0..len).map(|_| dice.roll() as u8).collect::<Vec<_>>());
+        shard.run_bytes(&[b"MSET", b"a", &sources[0], b"b", &sources[1], b"c", &sources[2]]);
+        let byte = |source: usize, at: usize| sources[source].get(at).copied().unwrap_or(0);
+        for (name, rule) in rules {
+            shard.run_bytes(&[b"BITOP", name.as_bytes(), b"result", b"a", b"b", b"c"]);
+            let expected: Vec<_> =
+                (0..50_000).map(|at| rule(byte(0, at), byte(1, at), byte(2, at))).collect();
+            assert!(
+                shard.run_bytes(&[b"GET", b"result"]) == [b"$50000\r\n", &expected[..], b"\r\n"].concat(),
+                "{name}"
+            );
+        }
+    }
+}

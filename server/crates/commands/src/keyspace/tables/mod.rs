@@ -1,6 +1,7 @@
 //! The slot tables of one shard.
 
 mod coordinated;
+mod counted;
 mod lending;
 mod observed;
 mod sampled;
@@ -21,7 +22,7 @@ use super::dice::Dice;
 use super::estimates::Estimates;
 use super::evict::Order;
 use super::field_expiry::{self, FieldBudget};
-use super::key_counts::{Count, KeyCounts};
+use super::key_counts::{Count, KeyCounts, UsedSlots};
 use super::local_slots::LocalSlots;
 use super::sampler::Sampler;
 use super::slot_set::SlotSet;
@@ -71,6 +72,7 @@ pub struct Tables {
     /// The slots that may have an empty table in a further database.
     emptied: SlotSet,
     key_counts: KeyCounts,
+    used_slots: UsedSlots,
     /// Bytes of all tables' keys, and of the tables' own memory.
     table_bytes: usize,
     /// The tables that commands have borrowed.
@@ -122,6 +124,7 @@ impl Tables {
             volatile: VolatileSlots::new(slots.len()),
             emptied: SlotSet::new(slots.len()),
             key_counts: KeyCounts::new(slots.len()),
+            used_slots: UsedSlots::new(slots.len()),
             table_bytes: 0,
             lent: Lent::default(),
             access: Access::new(hasher.hash(b"access")),
@@ -274,45 +277,6 @@ impl Tables {
         }
     }
 
-    /// Number of keys in all users' tables, except for those that are lent.
-    pub fn keys_total(&self) -> usize {
-        self.key_counts.total()
-    }
-
-    /// Chooses the slots whose keys are counted by database as they change. At first these are all slots.
-    pub fn count_slots(&mut self, counts: &dyn Fn(SlotId) -> bool) {
-        self.key_counts = self.key_counts_of(counts);
-    }
-
-    fn key_counts_of(&self, counts: &dyn Fn(SlotId) -> bool) -> KeyCounts {
-        let mut key_counts = self.key_counts.clone();
-        for (index, slot) in self.slots().enumerate() {
-            if counts(slot) != key_counts.includes(index) {
-                key_counts.toggle(index, self.tables_of(slot));
-            }
-        }
-        key_counts
-    }
-
-    /// Numbers of keys of the databases that have any in the slots that count, by database. It reads the tables only of
-    /// the slots on which `counts` differs from the last [`Self::count_slots`].
-    pub fn keys_by_database(&self, counts: &dyn Fn(SlotId) -> bool) -> Vec<DatabaseKeys> {
-        let mut found = Vec::new();
-        for (database, Count { keys, volatile }) in self.key_counts_of(counts).used_databases() {
-            found.push(DatabaseKeys {
-                database,
-                keys: keys as u64,
-                volatile: volatile as u64,
-                mean_ttl_ms: 0,
-            });
-        }
-        for lent in self.lent.keys.iter().filter(|lent| lent.keys > 0) {
-            let all = lending::entry_of(&mut found, lent.database);
-            (all.keys, all.volatile) = (all.keys + lent.keys, all.volatile + lent.volatile);
-        }
-        found
-    }
-
     /// Bytes that keys and tables take, exactly as the allocator's size classes have it.
     #[inline]
     pub fn used_bytes(&self) -> usize {
@@ -357,6 +321,7 @@ impl Tables {
     fn count_change(&mut self, slot: SlotId, database: Database, before: Count, after: Count) {
         if before != after {
             self.key_counts.record(self.slots.index_of(slot), database, before, after);
+            self.used_slots.record(self.slots.index_of(slot), before, after);
         }
         if after.keys == 0 && !database.is_main() {
             self.emptied.insert(self.slots.index_of(slot));

@@ -170,6 +170,16 @@ fn write_general(out: &mut Vec<u8>, number: f64, precision: usize) {
     if whole != 0 && whole as f64 == number && whole.unsigned_abs() < 10u64.pow(precision as u32) {
         return write_i64(out, whole);
     }
+    // Up to 15 digits survive a double. So if the shortest digits fit the precision, rounding gives the same, but slowly.
+    if precision <= f64::DIGITS as usize && number.fract() != 0.0 && number.abs() >= 1e-4 {
+        let mut buffer = ryu::Buffer::new();
+        let shortest = buffer.format_finite(number);
+        if shortest.trim_start_matches(['-', '0', '.']).bytes().filter(u8::is_ascii_digit).count()
+            <= precision
+        {
+            return out.extend_from_slice(shortest.as_bytes());
+        }
+    }
     fn trimmed(digits: &str) -> &str {
         if digits.contains('.') { digits.trim_end_matches('0').trim_end_matches('.') } else { digits }
     }
@@ -181,5 +191,28 @@ fn write_general(out: &mut Vec<u8>, number: f64, precision: usize) {
         out.extend_from_slice(trimmed(&format!("{number:.decimals$}")).as_bytes());
     } else {
         out.extend_from_slice(format!("{}e{exponent:+03}", trimmed(mantissa)).as_bytes());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::write_general;
+
+    #[test]
+    fn fractions_are_rounded_to_the_precision() {
+        for (number, precision, text) in [
+            (640.5, 14, "640.5"),
+            (640.5, 3, "640"),
+            (640.5, 2, "6.4e+02"),
+            (-0.000_125, 3, "-0.000125"),
+            (0.000_012_5, 14, "1.25e-05"),
+            (0.1 + 0.2, 14, "0.3"),
+            (1.000_000_000_000_1, 14, "1.0000000000001"),
+            (1.000_000_000_000_01, 14, "1"),
+        ] {
+            let mut out = Vec::new();
+            write_general(&mut out, number, precision);
+            assert_eq!(str::from_utf8(&out), Ok(text));
+        }
     }
 }

@@ -11,6 +11,7 @@ ROOT = Path(__file__).resolve().parent.parent
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR") or ROOT / "target").resolve()
 CAROUSEL_DIR = Path(os.environ.get("CAROUSEL_BIN_DIR") or TARGET / "release").resolve()
 VALKEY_DIR = ROOT / "tests/compat/.references/valkey-server/bin"
+REDIS_DIR = ROOT / "tests/compat/.references/redis-server/bin"
 
 Figures = dict[str, float]
 

@@ -38,9 +38,6 @@ use crate::plan::View;
 use crate::remote::Proxy;
 use crate::worker::{Arrival, Placement, ShardHandle, WrittenSlots};
 
-/// Replies of this size are sent before more are made, while they are still in the processor's cache.
-const CACHED_REPLY_BYTES: usize = 256 * 1024;
-
 /// Why a batch ended before its input did.
 pub(super) enum Pause {
     /// At least this many bytes of the next request are missing.
@@ -401,7 +398,6 @@ impl Connection {
                 self.batch.request_bytes += request.bytes();
                 // After a slow command, the next one needs a new `now`.
                 if self.batch.bytes() >= limits::BATCH_REPLY_BYTES_MAX
-                    || self.batch.out.len() >= CACHED_REPLY_BYTES
                     || is_apart && self.meter.has_passed(now.mono_ns + limits::TURN_LONG.as_nanos() as u64)
                 {
                     self.time(window, n + 1, parser, input);

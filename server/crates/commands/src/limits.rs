@@ -23,6 +23,9 @@ pub const TRANSACTION_BYTES_MAX: usize = 1 << 30;
 /// Bytes of a collection that is copied in steps, and their like, that one step copies: about half a millisecond.
 pub const COPY_STEP_BYTES: usize = 64 * 1024;
 
+/// The same for a step of `DUMP`.
+pub(crate) const DUMP_STEP_BYTES: usize = 16 * 1024;
+
 /// The shortest and the longest ttl of a session, in milliseconds.
 pub const SESSION_TTL_MS: std::ops::RangeInclusive<u32> = 1_000..=600_000;
 

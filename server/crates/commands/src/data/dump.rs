@@ -63,7 +63,7 @@ pub struct DumpPiece {
 /// millisecond at most. `None` where the value is not of the position's type, or shorter.
 pub fn dump_piece(value: Value<'_>, hasher: &KeyHasher, from: Option<DumpPosition>) -> Option<DumpPiece> {
     /// As long as it takes to copy that many items.
-    const TEXT_BYTES: usize = 4 * limits::COPY_STEP_BYTES;
+    const TEXT_BYTES: usize = 16 * limits::DUMP_STEP_BYTES;
     let mut bytes = Vec::new();
     let from = match (from, value, ItemPosition::start_of(value)) {
         (Some(from), ..) => from,
@@ -84,14 +84,14 @@ pub fn dump_piece(value: Value<'_>, hasher: &KeyHasher, from: Option<DumpPositio
     let next = match (from, value) {
         (DumpPosition::Stream(from), _) => {
             let Value::Stream(stream) = value else { return None };
-            rdb::save_stream_piece(stream, from, limits::COPY_STEP_BYTES, &mut bytes)
+            rdb::save_stream_piece(stream, from, limits::DUMP_STEP_BYTES, &mut bytes)
                 .map(DumpPosition::Stream)
         }
         (DumpPosition::Items(ItemPosition::Hash(from)), Value::Hash(HashRef::Expiring { hash, .. })) => {
             let next =
-                hash.fields().scan_while(hasher, from, limits::COPY_STEP_BYTES / ITEM_COST, &mut |field| {
+                hash.fields().scan_while(hasher, from, limits::DUMP_STEP_BYTES / ITEM_COST, &mut |field| {
                     rdb::save_expiring_field(hash, field, &mut bytes);
-                    bytes.len() < limits::COPY_STEP_BYTES
+                    bytes.len() < limits::DUMP_STEP_BYTES
                 });
             next.map(|next| DumpPosition::Items(ItemPosition::Hash(next)))
         }
@@ -103,7 +103,7 @@ pub fn dump_piece(value: Value<'_>, hasher: &KeyHasher, from: Option<DumpPositio
         }
         (DumpPosition::Items(from), _) => {
             let mut save = |effect: Effect<'_>| save_items(&effect, &mut bytes);
-            let given = next_items(value, b"", hasher, from, limits::COPY_STEP_BYTES, &mut save)?;
+            let given = next_items(value, b"", hasher, from, limits::DUMP_STEP_BYTES, &mut save)?;
             given.next.map(DumpPosition::Items)
         }
     };

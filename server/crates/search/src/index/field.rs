@@ -40,6 +40,10 @@ struct Texts {
 impl Texts {
     #[inline]
     fn get(&self, doc: u32) -> Option<&[u8]> {
+        // Queries go through the documents in ascending order, but the texts lie anywhere in memory.
+        if let Some(Some(ahead)) = self.column.get(doc.wrapping_add(8)) {
+            carousel_store::prefetch(ahead.as_ptr());
+        }
         self.column.get(doc)?.as_deref()
     }
 

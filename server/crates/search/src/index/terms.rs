@@ -65,7 +65,15 @@ impl Terms {
 
     /// The terms from this one on, in order.
     pub(crate) fn starting_at(&self, first: &[u8]) -> impl Iterator<Item = (&[u8], u32)> + use<'_> {
-        self.ids.range::<[u8], _>((Bound::Included(first), Bound::Unbounded)).map(|(term, id)| (&**term, *id))
+        /// The texts lie anywhere in memory, so they are loaded so many steps ahead.
+        const PREFETCHED: usize = 8;
+        let terms = self.ids.range::<[u8], _>((Bound::Included(first), Bound::Unbounded));
+        let mut ahead = terms.clone().map(|(term, _)| carousel_store::prefetch(term.as_ptr()));
+        ahead.by_ref().take(PREFETCHED).for_each(drop);
+        terms.map(move |(term, id)| {
+            ahead.next();
+            (&**term, *id)
+        })
     }
 
     /// The terms that have this stem.

@@ -109,16 +109,6 @@ impl Directory {
         self.segments.iter().map(Node::segment)
     }
 
-    /// Some entry, chosen by the dice; `None` where all segments are empty.
-    pub(super) fn random(&self, dice: u64) -> Option<&Entry> {
-        let start = self.place(dice);
-        (0..self.index.len()).find_map(|step| {
-            let place = (start + step) % self.index.len();
-            let entries = self.segments[self.index[place] as usize].segment.entries();
-            entries.get((dice as u32 as usize).checked_rem(entries.len())?)
-        })
-    }
-
     /// Bytes of the directory itself, without its segments' arrays.
     pub(super) fn own_bytes(&self) -> usize {
         size_of::<Self>()

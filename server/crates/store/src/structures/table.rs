@@ -492,15 +492,16 @@ impl Table {
 
     /// Some key, chosen by the dice; `None` in an empty table.
     ///
-    /// All keys are equally likely up to [`SEGMENT_ENTRIES_MAX`], and nearly so above.
+    /// All keys are equally likely, also if they cover only a part of the hashes.
     pub fn random(&self, dice: u64) -> Option<EntryRef<'_>> {
-        match &self.segments {
-            Segments::One(segment) => {
-                let at = (dice as usize).checked_rem(segment.len())?;
-                Some(segment.entries()[at].as_ref())
-            }
-            Segments::Many(directory) => directory.random(dice).map(Entry::as_ref),
-        }
+        let cells = self.cell_count();
+        let draw = |count: usize| {
+            let bits = rapidhash::v3::rapidhash_v3([dice, count as u64].map(u64::to_le_bytes).as_flattened());
+            self.cell(bits as usize % cells)
+        };
+        // After as many empty cells as there are segments, counting through the segments is no slower.
+        let drawn = (0..cells / SEGMENT_ENTRIES_MAX).find_map(draw);
+        drawn.or_else(|| self.iter().nth((dice as usize).checked_rem(self.len)?))
     }
 
     /// The number of cells. Each key is in exactly one, so drawing cells until one has a key is a fair choice.

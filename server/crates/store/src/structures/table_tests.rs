@@ -385,3 +385,15 @@ fn a_sample_is_of_neighbours_and_of_volatile_keys_if_asked() {
         seen.values()
     );
 }
+
+#[test]
+fn random_keys_are_fair_if_the_keys_cover_a_part_of_the_hashes() {
+    let (hasher, mut table) = (KeyHasher::new(1), Table::new());
+    for key in (0..40_000_u32).map(u32::to_le_bytes).filter(|key| hasher.hash(key) < u64::MAX / 10) {
+        table.set(&hasher, hasher.hash(&key), &key, b"", None);
+    }
+    let rolls = (0..2 * table.len()).map(|roll| hasher.hash(&roll.to_le_bytes()));
+    let seen: std::collections::BTreeSet<_> = rolls.map(|dice| table.random(dice).unwrap().key()).collect();
+    // Fair draws miss 1 / e^2 of the keys.
+    assert!(seen.len() * 100 / table.len() >= 84, "{} of {}", seen.len(), table.len());
+}

@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 
 use anyhow::anyhow;
+use carousel_cluster::planted::planted_limit;
 use carousel_control::accept::listen;
 use carousel_control::address::ephemeral_port_warning;
 use carousel_control::door::{Door, UnixDoor};
@@ -70,6 +71,8 @@ pub fn run(mut settings: Settings, set_log_level: Box<dyn Fn(LogLevel)>) -> anyh
             let (id, mut limits) = (ShardId(id), ShardLimits::default());
             // A batch has the frames of a whole lane.
             limits.busy_records /= usize::from(shard_count.min(carousel_lane::LANE_SHARDS));
+            limits.chunk_bytes = planted_limit("CAROUSEL_PLANTED_CHUNK_BYTES", limits.chunk_bytes);
+            limits.tail_bytes = planted_limit("CAROUSEL_PLANTED_TAIL_BYTES", limits.tail_bytes);
             let (databases, log) = (settings.databases, settings.appendonly);
             ShardOptions {
                 id,

@@ -33,7 +33,7 @@ async def coordination(setup: Setup, directory: Path, seed: int, count: int) -> 
     dice = random.Random(seed)
     tally: Counter[str] = Counter()
     async with running_cluster(setup, directory, NODES) as cluster:
-        sites = [Site(cluster, tag, random.Random(seed), tally) for tag in TAGS]
+        sites = [Site(cluster.hosts, tag, random.Random(seed), tally) for tag in TAGS]
         async with asyncio.TaskGroup() as tasks:
             watchers = [tasks.create_task(site.watch()) for site in sites]
             contenders = [tasks.create_task(site.contend()) for site in sites for _ in range(CONTENDERS)]

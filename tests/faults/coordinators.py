@@ -5,9 +5,10 @@ import itertools
 import random
 import time
 from collections import Counter
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
 
-from cluster import PATIENCE_S, Cluster
+from cluster import PATIENCE_S
 from resp import NO_REPLY, NOT_SENT, Connection, Error
 from slots import slot_of
 
@@ -22,7 +23,7 @@ class Caller:
 
     def __init__(self, site: "Site") -> None:
         self.site = site
-        self.connection = Connection(site.cluster.hosts[0], timeout_s=1)
+        self.connection = Connection(site.hosts[0], timeout_s=1)
 
     def __enter__(self) -> "Caller":
         return self
@@ -37,7 +38,7 @@ class Caller:
                 break
             assert time.monotonic() < deadline, f"{command}: {reply}"
             self.site.tally["retries after an unknown outcome"] += reply.is_unknown
-            host = reply.target if reply.code in ("MOVED", "ASK") else self.site.dice.choice(self.site.cluster.hosts)
+            host = reply.target if reply.code in ("MOVED", "ASK") else self.site.dice.choice(self.site.hosts)
             if host != self.connection.host or reply in (NO_REPLY, NOT_SENT):
                 self.connection.close()
                 self.connection = Connection(host, timeout_s=1)
@@ -53,8 +54,8 @@ class Caller:
 class Site:
     """A contended lock, a counter that it guards and a watched copy of the counter, in one slot."""
 
-    def __init__(self, cluster: Cluster, tag: str, dice: random.Random, tally: Counter[str]) -> None:
-        self.cluster, self.dice, self.tally = cluster, dice, tally
+    def __init__(self, hosts: Sequence[str], tag: str, dice: random.Random, tally: Counter[str]) -> None:
+        self.hosts, self.dice, self.tally = hosts, dice, tally
         self.slot, self.prefix = slot_of(tag), f"{{{tag}}}"
         self.lock, self.counter, self.watched = (self.prefix + name for name in ("lock", "counter", "watched"))
         self.holder: str | None = None
@@ -67,6 +68,7 @@ class Site:
         self.seen: dict[int, int] = {}
         self.last_seen = 0
         self.stopping = False
+        self.pause: Callable[[float], Awaitable[None]] = asyncio.sleep
 
     async def keep_alive(self, session: str) -> None:
         with Caller(self) as caller:
@@ -118,7 +120,7 @@ class Site:
         assert reply[0] == 1, f"the holder's write is refused: {reply}"
         assert reply[2][0] == count, f"increment number {count} gives {reply[2][0]}"
         self.revisions.append(reply[1])
-        await asyncio.sleep(self.dice.uniform(0, 0.01))
+        await self.pause(self.dice.uniform(0, 0.01))
 
     async def assert_fenced(self, caller: Caller, lock: str, token: int) -> None:
         reply = await caller.must("CO.EXEC", lock, "IF", lock, "HELD", token, "DO", 2, "INCR", self.counter)

@@ -70,6 +70,10 @@ class Round:
         self.tally: Counter[str] = Counter()
         self.stopping = False
 
+    async def pause(self, seconds: float) -> None:
+        """A client's time between its requests."""
+        await asyncio.sleep(seconds)
+
     def outcome(self, what: str, reply: Any) -> Outcome:
         """Classifies and counts a reply. An error that a fault does not explain is an anomaly."""
         outcome: Outcome = "acknowledged"
@@ -108,7 +112,7 @@ class Round:
                     for request in burst:
                         await outstanding.put(request)
                     # Half of the bursts follow so closely that the previous one is still in flight.
-                    await asyncio.sleep(self.dice.choice((0, 2 * len(burst) / per_second)))
+                    await self.pause(self.dice.choice((0, 2 * len(burst) / per_second)))
                 await outstanding.put(None)
 
 

@@ -57,6 +57,7 @@ class Operation:
 class Appender:
     def __init__(self, shared: Round, endpoint: Endpoint, kinds: tuple[str, ...], per_second: float) -> None:
         self.shared, self.endpoint, self.kinds, self.per_second = shared, endpoint, kinds, per_second
+        self.name = f"{shared.name}:{endpoint.host}:{endpoint.port}:{kinds[0]}"
         self.histories: list[list[Operation]] = []
         shared.served.update({(endpoint, f"{kind} on {tag}"): 0 for kind in kinds for tag in shared.tags})
 
@@ -67,8 +68,8 @@ class Appender:
 
     def requests(self) -> Iterator[Request]:
         """Those of one connection. The databases use the same key names."""
-        shared, endpoint = self.shared, self.endpoint
-        name = f"{shared.name}:{endpoint.host}:{endpoint.port}:{self.kinds[0]}:{len(self.histories)}"
+        shared = self.shared
+        name = f"{self.name}:{len(self.histories)}"
         self.histories.append([])
         loaded: list[Any] = []
         for kind, tag in self.choices():

@@ -9,6 +9,7 @@ from typing import Any
 
 from cluster import PATIENCE_S
 from ledger import Read, Transfer
+from proxy_clients import DISCARDED
 from resp import PROXY_PORT, Command, Connection, Error
 
 TRANSFERS = ("MULTI", "WATCH", "script", "CO.EXEC")
@@ -120,7 +121,8 @@ class Teller:
         """The reply to EXEC, or the error that has discarded the transaction."""
         *queued, reply = await self.proxy.pipeline([["MULTI"], *commands, ["EXEC"]])
         if isinstance(reply, Error) and reply.code == "EXECABORT":
-            return next((error for error in queued if isinstance(error, Error)), reply)
+            cause = Error(reply.text.removeprefix(DISCARDED))
+            return next((error for error in queued if isinstance(error, Error)), cause)
         return reply
 
     async def by_multi(self, transfer: Transfer) -> Any:

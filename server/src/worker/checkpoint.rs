@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use carousel_cluster::planted::{Bug, is_planted};
 use carousel_node::checkpoint_request::{
     CheckpointPlace, CheckpointRequest, Moment, Prepared, Stage, Waiting,
 };
@@ -130,7 +131,9 @@ impl Sealed {
         // A transaction that has not written here logs its `Begin` only when it commits. It must be settled too, because
         // another shard's checkpoint may already replace its `Commit` there.
         let running = self.handle.core.borrow().locks.lock_holders();
-        await_end(&self.handle, running).await?;
+        if !is_planted(Bug::SealPastRunning) {
+            await_end(&self.handle, running).await?;
+        }
         let (before, holders) = {
             let core = self.handle.core.borrow();
             (core.log_position(), core.locks.lock_holders())

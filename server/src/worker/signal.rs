@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use carousel_protocol::ShardId;
 use carousel_runtime::mailbox::Sender;
+use carousel_runtime::points::point;
 use parking_lot::Mutex;
 
 use super::Message;
@@ -28,6 +29,7 @@ pub(super) struct Signal {
 impl Signal {
     /// Call this before checking the condition, or while holding the mutex that guards it.
     pub(super) fn subscribe(&self, thread: ShardId, mailbox: &Sender<Message>) {
+        point();
         if self.summary.load(Ordering::SeqCst) == code(thread) {
             return;
         }
@@ -48,6 +50,7 @@ impl Signal {
     /// As [`Self::raise`], for a thread that wakes its own requests. If it is the only subscriber, it stays one.
     #[inline]
     pub(super) fn raise_except(&self, thread: Option<ShardId>) {
+        point();
         order_store_before_load();
         let summary = self.summary.load(Ordering::SeqCst);
         if summary != NOBODY && Some(summary) != thread.map(code) {

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use carousel_lane::LANE_SHARDS;
 use carousel_protocol::ShardId;
+use carousel_runtime::points::point;
 use carousel_shard::Shard;
 use futures::channel::mpsc::UnboundedSender;
 use hashbrown::HashMap;
@@ -240,6 +241,7 @@ impl States {
             return true;
         }
         self.let_go();
+        point();
         let mutex = &self.shared.guarded[shard.index()].mutex;
         let spin = |_| {
             std::hint::spin_loop();
@@ -266,6 +268,7 @@ impl States {
         // Each of these borrows panics if another one is left.
         assert!(!core.borrow_mut().is_collecting(), "a transaction without locks keeps its shard to itself");
         drop((log.borrow_mut(), links.borrow_mut(), unsynced.borrow_mut(), blocked.borrow_mut()));
+        point();
         self.held.set(None);
         // SAFETY: `held` named the shard, so this thread has locked its mutex.
         unsafe { mutex.unlock() };

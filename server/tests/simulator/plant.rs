@@ -114,6 +114,15 @@ impl Plant {
                 | Bug::UnfitPrimaryStays
                 | Bug::LateMapIsBelieved,
             ) => unreachable!("its workload has its own scenarios"),
+            Self::Core(
+                Bug::OpenBeforeMaps
+                | Bug::SealPastRunning
+                | Bug::PopPastWaiters
+                | Bug::WatchPastModeChange
+                | Bug::RedirectedFlush
+                | Bug::CheckpointUnsynced
+                | Bug::LongLease,
+            ) => unreachable!("it is planted in real nodes"),
             Self::RestartReusesEpoch => &[(Kill, 10)],
             // The lease must outlast the 300 ms for which a recovery waits for a late report anyway.
             Self::Core(Bug::NoLeaseWait) => {

@@ -82,6 +82,20 @@ pub enum Bug {
     RewindMissesNewName,
     /// A copy is rewound although a surplus record has flushed a database.
     RewindPastFlush,
+    /// A starting node opens before all its shards have read their map.
+    OpenBeforeMaps,
+    /// A checkpoint is sealed without waiting for the transactions that have not written on its shard yet.
+    SealPastRunning,
+    /// A blocking pop counts the offers before it, but not the waiters that they hold up.
+    PopPastWaiters,
+    /// A watch stays clean when its database changes its mode.
+    WatchPastModeChange,
+    /// A request on all slots gets the `ASK` of one.
+    RedirectedFlush,
+    /// A checkpoint's content is not synced.
+    CheckpointUnsynced,
+    /// A shard uses its lease for seconds after its end.
+    LongLease,
 }
 
 #[cfg(feature = "planted")]
@@ -95,11 +109,29 @@ pub fn plant(bug: Option<Bug>) {
     PRESENT.set(bug);
 }
 
-/// Is the bug planted in this thread?
+/// The name of a bug that is planted in all threads.
+#[cfg(feature = "planted")]
+static OF_PROCESS: std::sync::LazyLock<Option<String>> =
+    std::sync::LazyLock::new(|| std::env::var("CAROUSEL_PLANTED_BUG").ok());
+
+#[cfg(feature = "planted")]
+#[cold]
+fn has_name(bug: Bug, name: &str) -> bool {
+    format!("{bug:?}") == name
+}
+
+/// A limit that tests of whole nodes may lower through an environment variable, so that little data reaches it.
+#[inline(always)]
+pub fn planted_limit<T: std::str::FromStr>(variable: &str, usual: T) -> T {
+    let text = cfg!(feature = "planted").then(|| std::env::var(variable).ok()).flatten();
+    text.and_then(|text| text.parse().ok()).unwrap_or(usual)
+}
+
+/// Is the bug planted in this thread, or in the process?
 #[inline(always)]
 pub fn is_planted(bug: Bug) -> bool {
     #[cfg(feature = "planted")]
-    return PRESENT.get() == Some(bug);
+    return PRESENT.get() == Some(bug) || OF_PROCESS.as_ref().is_some_and(|name| has_name(bug, name));
     #[cfg(not(feature = "planted"))]
     {
         let _ = bug;

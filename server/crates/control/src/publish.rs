@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use carousel_cluster::config::{ClusterEvent, ClusterState, events_between};
 use carousel_cluster::controller::incarnation_of;
+use carousel_cluster::planted::{Bug, is_planted};
 use carousel_node::{MapView, NodeView, ShardSender, ToShard};
 use carousel_protocol::NodeId;
 use carousel_raft::ConfigGroup;
@@ -137,7 +138,9 @@ impl Publisher {
             if let Some(ready) = ready.take() {
                 // An open thread executes requests on every shard. So all shards must first have read their map or their refusal,
                 // or one of them would take writes as a lone node's shard.
-                join_all(self.shards.iter().map(|shard| shard.ask(|_| ()))).await;
+                if !is_planted(Bug::OpenBeforeMaps) {
+                    join_all(self.shards.iter().map(|shard| shard.ask(|_| ()))).await;
+                }
                 self.view.loading.end();
                 self.shards.iter().for_each(|shard| shard.send(ToShard::Open));
                 ready();

@@ -3,6 +3,8 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 
+use carousel_runtime::points::point;
+
 /// The latest of a series of values.
 ///
 /// [`Self::load`] takes a read lock for the copy of a pointer; a loop that reads at each turn keeps that, and looks at
@@ -20,7 +22,9 @@ impl<T> Published<T> {
 
     /// The latest value.
     pub fn load(&self) -> Arc<T> {
-        self.current.read().unwrap_or_else(PoisonError::into_inner).clone()
+        let value = self.current.read().unwrap_or_else(PoisonError::into_inner).clone();
+        point();
+        value
     }
 
     /// Grows with every value published.
@@ -30,6 +34,7 @@ impl<T> Published<T> {
 
     /// Replaces the value.
     pub fn publish(&self, value: impl Into<Arc<T>>) {
+        point();
         let mut current = self.current.write().unwrap_or_else(PoisonError::into_inner);
         *current = value.into();
         // Under the lock, so that versions and values go in the same order.
@@ -41,6 +46,7 @@ impl<T> Published<T> {
     where
         T: Clone,
     {
+        point();
         let mut current = self.current.write().unwrap_or_else(PoisonError::into_inner);
         let mut value = T::clone(&current);
         change(&mut value)?;

@@ -31,6 +31,7 @@ mod kind;
 mod local_notify;
 pub mod mailbox;
 mod platform;
+pub mod points;
 pub mod random;
 mod readiness;
 pub mod turns;

@@ -12,6 +12,8 @@ use std::task::Poll;
 
 use futures::task::AtomicWaker;
 
+use crate::points::point;
+
 /// A new mailbox and its first sender.
 pub fn mailbox<T>() -> (Sender<T>, Mailbox<T>) {
     let shared = Arc::new(Shared {
@@ -50,7 +52,9 @@ impl<T> Clone for Sender<T> {
 impl<T> Sender<T> {
     /// Queues `message`, and wakes the receiver if it sleeps. Never waits for the receiver.
     pub fn send(&self, message: T) {
+        point();
         self.shared.lock().push(message);
+        point();
         // Pairs with the swap in `Mailbox::drain`: either this finds the receiver asleep and wakes it, or the receiver's
         // swap comes later, acquires this release, and so sees the message when it looks again.
         if !self.shared.is_notified.swap(true, Ordering::AcqRel) {

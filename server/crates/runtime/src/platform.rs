@@ -19,7 +19,7 @@ mod system {
     pub const CPUS_MAX: usize = CpuSet::MAX_CPU;
 
     /// Asks a socket for the bytes that were written to it and have not left.
-    const SIOCOUTQ: u32 = 0x5411;
+    const SIOCOUTQ: rustix::ioctl::Opcode = 0x5411;
 
     pub fn allowed_cpus() -> io::Result<impl Iterator<Item = usize>> {
         let set = sched_getaffinity(None)?;

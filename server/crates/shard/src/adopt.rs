@@ -302,8 +302,11 @@ impl Shard {
         self.tables.freeze(frozen.clone().filter_map(Database::new).collect());
         self.tables.coordination.revision_floors.clone_from(&modes.revision_floors);
         // A watch would not see the writes to its key in another slot.
-        self.effects
-            .change_interest(|interest| interest.dirty_watches(|database| modes.is_frozen(database.get())));
+        if !is_planted(Bug::WatchPastModeChange) {
+            self.effects.change_interest(|interest| {
+                interest.dirty_watches(|database| modes.is_frozen(database.get()))
+            });
+        }
         self.relocated = Default::default();
         let mut numbers: Vec<_> = modes.homes.keys().copied().chain(frozen).collect();
         numbers.sort_unstable();

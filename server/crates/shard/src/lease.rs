@@ -31,7 +31,8 @@ impl Lease {
 
     /// Takes a grant that lasts until `until_ns`, and is valid with the map of `version`.
     pub(crate) fn grant(&mut self, version: u64, until_ns: u64) {
-        self.pending = Some((version, until_ns));
+        let excess_ns = if is_planted(Bug::LongLease) { 3_000_000_000 } else { 0 };
+        self.pending = Some((version, until_ns + excess_ns));
     }
 
     /// Puts the last grant in force if the map of `version` allows it. Returns whether that replaces an expired lease.

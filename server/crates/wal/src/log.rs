@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use carousel_cluster::planted::planted_limit;
 use carousel_protocol::Incarnation;
 use rustix::io::Errno;
 
@@ -47,7 +48,8 @@ impl LogOptions {
     /// Those of a process that keeps a log, or of one that does not: then there are only the beginnings of some, beside
     /// checkpoints.
     pub fn of_process(is_logged: bool) -> Self {
-        if is_logged { Self::default() } else { Self { segment_bytes: EMPTY_LOG_BYTES } }
+        let logged_bytes = planted_limit("CAROUSEL_PLANTED_SEGMENT_BYTES", SEGMENT_BYTES);
+        Self { segment_bytes: if is_logged { logged_bytes } else { EMPTY_LOG_BYTES } }
     }
 }
 

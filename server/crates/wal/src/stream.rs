@@ -9,6 +9,8 @@ use std::io;
 
 use crate::storage::{StorageFile, write_all_at};
 
+use carousel_cluster::planted::{Bug, is_planted};
+
 /// Memory, place and length of what is written past the cache are multiples of this: the largest block of a disk.
 const BLOCK_BYTES: usize = 4096;
 /// So much is written at once.
@@ -68,7 +70,7 @@ impl<F: StorageFile> Stream<F> {
         self.leave_direct()?;
         self.flush()?;
         self.file.truncate(self.written)?;
-        self.file.sync_data()
+        if is_planted(Bug::CheckpointUnsynced) { Ok(()) } else { self.file.sync_data() }
     }
 
     fn flush(&mut self) -> io::Result<()> {

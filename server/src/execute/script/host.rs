@@ -14,6 +14,7 @@ use carousel_node::scripting::RunGuard;
 use carousel_protocol::command_table::{CommandId, CommandSpec, Flags, lookup};
 use carousel_protocol::resp::{Argv, ReplyWriter, Version};
 use carousel_protocol::{SlotId, key_slot};
+use carousel_runtime::points::point_after;
 use carousel_runtime::{clock, current};
 use carousel_script::LogLevel;
 use carousel_settings::Resolved;
@@ -42,6 +43,8 @@ const SLICE: Duration = Duration::from_millis(5);
 const SLOW_RUN_NS: u64 = 30_000_000;
 /// Room for the usual reply.
 const REPLY_BYTES: usize = 64;
+/// Under the seeded scheduler, scripts are slow, so that short ones already get suspended.
+const SIMULATED_POLL_INTERVAL: Duration = Duration::from_micros(500);
 
 const UNKNOWN: &str = "ERR Unknown Redis command called from script";
 const NOT_ALLOWED: &str = "ERR This Redis command is not allowed from script";
@@ -404,6 +407,7 @@ impl carousel_script::Host for Host<'_> {
     }
 
     fn poll(&mut self) -> ControlFlow<()> {
+        point_after(SIMULATED_POLL_INTERVAL);
         if self.context.is_stopped() {
             return ControlFlow::Break(());
         }

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 
+use carousel_cluster::planted::{Bug, is_planted};
 use carousel_commands::{
     Awaited, EffectSink, KeyPlace, Now, Tables, awaited_keys, awaited_type, is_flush, is_move,
 };
@@ -146,6 +147,9 @@ impl Blocked {
             .find_map(|place| Some((contents(tables, now.unix_ms, &place)?, place)));
         let Some(((found, elements), place)) = first else { return false };
         let ahead = || self.ahead_in(&place, kind, waiter);
+        if is_planted(Bug::PopPastWaiters) {
+            return found == kind && elements <= ahead().filter(|other| self.has_offer(*other)).count();
+        }
         found == kind
             && (self.held_back.contains(&place) || ahead().any(|other| self.has_offer(other)))
             && (ahead().any(|other| !self.met_backlog.contains(&other)) || !has_spare(elements, ahead()))

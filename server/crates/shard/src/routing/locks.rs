@@ -1,5 +1,6 @@
 //! Locks and unlocks slots, with the consent of the other parts.
 
+use carousel_cluster::planted::{Bug, is_planted};
 use carousel_protocol::{Database, SlotId};
 use carousel_store::prefetch;
 use carousel_wal::transactions::TransactionId;
@@ -12,7 +13,9 @@ use crate::{CommitWait, LockRequest, Membership, Refusal, Shard};
 /// A request on all slots is never redirected: a client that followed would flush or read another node.
 fn refusal_of(request: &LockRequest, of_slot: Refusal) -> Refusal {
     match (request, of_slot) {
-        (LockRequest::All, Refusal::Ask(_)) => Refusal::Park(TRY_AGAIN.into()),
+        (LockRequest::All, Refusal::Ask(_)) if !is_planted(Bug::RedirectedFlush) => {
+            Refusal::Park(TRY_AGAIN.into())
+        }
         (_, refusal) => refusal,
     }
 }

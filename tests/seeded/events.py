@@ -1,0 +1,220 @@
+"""Faults, and the operations that they interrupt. A fault has ended when its function returns.
+
+No fault exceeds what `docs/develop/consistency.md` promises to survive with the seed's settings.
+"""
+
+import asyncio
+import itertools
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+
+from cluster import ask
+from deployment import Deployment, Node, tell
+from scene import Scene
+from scheduler import CONTROLS, CUT, MS, SECOND
+from slots import slot_of
+from workloads import Task
+
+
+@dataclass(frozen=True)
+class Event:
+    run: Callable[[Scene], Task]
+    weight: float
+    suits: Callable[[Deployment], bool] = lambda _: True
+
+
+def victims(scene: Scene, what: str, *, may_be_several: bool = False) -> list[Node]:
+    running = [node for node in scene.deployment.nodes if node.process]
+    count = scene.dice.choice((1, 1, 2, len(running))) if may_be_several else 1
+    chosen = scene.dice.sample(running, min(count, len(running)))
+    tell(f"{what}: {chosen}")
+    return chosen
+
+
+async def outage(scene: Scene) -> None:
+    """Ends before, around or well after a failover."""
+    for _ in range(scene.dice.choice((1, 3, 6)) if scene.deployment.is_cluster else 1):
+        await asyncio.sleep(scene.dice.uniform(0, 0.5))
+        scene.burst(0.02)
+    scene.burst()
+
+
+@contextmanager
+def host_field(node: Node, name: str, value: object) -> Iterator[None]:
+    before = getattr(node.host, name)
+    setattr(node.host, name, value)
+    yield
+    setattr(node.host, name, before)
+
+
+async def die(scene: Scene, node: Node) -> None:
+    """Kills a node at once, or in the middle of some work."""
+    assert node.process
+    node.may_end = True
+    with host_field(node, "dies_after_stall", True):
+        await node.process.ends_within(scene.dice.choice((0, 0.2)))
+    node.kill()
+
+
+async def restart(scene: Scene, nodes: list[Node]) -> None:
+    if scene.dice.random() < 0.5:
+        await outage(scene)
+    for node in nodes:
+        if scene.dice.random() < 0.15:
+            node.settings["shards"] = scene.dice.randint(1, 4)
+        node.start()
+    # Clients knock from the first moment on.
+    answers = asyncio.ensure_future(scene.deployment.await_answers(nodes))
+    for _ in range(10):
+        scene.burst()
+        await asyncio.wait([answers], timeout=0.05)
+    await answers
+
+
+async def kill(scene: Scene) -> None:
+    nodes = victims(scene, "kill", may_be_several=scene.deployment.is_logged)
+    await asyncio.gather(*(die(scene, node) for node in nodes))
+    if scene.dice.random() < 0.25:
+        nodes[0].start()
+        await asyncio.sleep(scene.dice.uniform(0, 0.05))
+        tell(f"kill during the start: {nodes[0]}")
+        await die(scene, nodes[0])
+    await restart(scene, nodes)
+
+
+async def stop(scene: Scene) -> None:
+    nodes = victims(scene, "SIGTERM", may_be_several=scene.deployment.is_logged)
+    await asyncio.gather(*(node.stop() for node in nodes))
+    await restart(scene, nodes)
+
+
+async def power_loss(scene: Scene) -> None:
+    nodes = victims(scene, "power loss", may_be_several=scene.deployment.syncs_every_write)
+    await asyncio.gather(*(die(scene, node) for node in nodes))
+    for node in nodes:
+        node.disk.lose_power(scene.dice)
+        node.host.booted_ns = CONTROLS.now_ns - 5 * SECOND
+    await restart(scene, nodes)
+
+
+def for_a_while(field: str, value: object) -> Callable[[Scene], Task]:
+    async def fault(scene: Scene) -> None:
+        [node] = victims(scene, f"{field} = {value}")
+        with host_field(node, field, value):
+            await outage(scene)
+
+    return fault
+
+
+async def disk_error(scene: Scene) -> None:
+    """The node needs a restart afterwards, and may exit by itself."""
+    field = scene.dice.choice(("fails_writes", "fails_syncs"))
+    [node] = victims(scene, field)
+    node.may_end = True
+    with host_field(node, field, True):
+        await outage(scene)
+    await asyncio.sleep(scene.dice.uniform(0, 0.2))
+    node.kill()
+    await restart(scene, [node])
+
+
+async def delay_links(scene: Scene, links: list[tuple[Node, Node]], delay_ns: int) -> None:
+    tell(f"{'cut' if delay_ns == CUT else f'delay of {delay_ns // MS} ms'} from, to: {links}")
+    for source, destination in links:
+        source.host.delay_ns[destination.number] = delay_ns
+    await outage(scene)
+    for source, destination in links:
+        source.host.delay_ns[destination.number] = 0
+
+
+async def partition(scene: Scene) -> None:
+    """Cuts one node off from the others. Its clients still reach it."""
+    nodes = scene.deployment.nodes
+    victim = scene.dice.choice(nodes)
+    await delay_links(scene, [link for link in itertools.permutations(nodes, 2) if victim in link], CUT)
+
+
+async def bad_links(scene: Scene) -> None:
+    """Cuts or slows any links, each in one direction."""
+    links = list(itertools.permutations(scene.deployment.nodes, 2))
+    chosen = scene.dice.sample(links, scene.dice.randint(1, len(links)))
+    await delay_links(scene, chosen, scene.dice.choice((CUT, CUT, 5 * MS, 200 * MS)))
+
+
+async def clock_step(scene: Scene) -> None:
+    offset_s = scene.dice.choice((-3600, -2, 2, 3600))
+    [node] = victims(scene, f"wall clock off by {offset_s} s")
+    node.host.wall_clock_offset_ns = offset_s * SECOND
+    await outage(scene)
+
+
+async def checkpoint(scene: Scene) -> None:
+    command = scene.dice.choice(("BGREWRITEAOF", "BGSAVE", "SAVE"))
+    await asyncio.gather(*(ask(node.ip, command) for node in victims(scene, command, may_be_several=True)))
+    await asyncio.sleep(0.1)
+
+
+async def move_to(scene: Scene, node: Node) -> None:
+    """Moves slots that the clients use, and some neighbours."""
+    slots = [slot_of(tag) for tag in scene.dice.sample(scene.tags, 3)]
+    if (home := await scene.deployment.home_slot()) is not None:
+        slots.append(home)
+    ranges = ",".join(f"{max(slot - 20, 0)}-{slot}" for slot in slots)
+    await scene.deployment.admin("migrate", "--slots", ranges, "--to", node.address)
+    scene.burst(0.2)
+
+
+async def move(scene: Scene) -> None:
+    await move_to(scene, scene.dice.choice(scene.deployment.nodes))
+
+
+async def join_or_leave(scene: Scene) -> None:
+    deployment = scene.deployment
+    if len(deployment.nodes) > len(deployment.hosts):
+        await deployment.admin("remove-node", deployment.nodes[-1].address)
+        return
+    node = deployment.add_node()
+    node.host.has_journal = deployment.nodes[0].host.has_journal
+    scene.renew_stalls()
+    node.start()
+    await deployment.await_answers([node])
+    if await deployment.admin("add-node", node.address):
+        await move_to(scene, node)
+
+
+async def hand_over(scene: Scene) -> None:
+    await scene.deployment.admin("failover", scene.dice.choice(scene.deployment.nodes).address)
+
+
+async def change_mode(scene: Scene) -> None:
+    deployment = scene.deployment
+    is_sharded = await deployment.home_slot() is None
+    await deployment.admin("database", "unshard" if is_sharded else "shard", deployment.database)
+
+
+def is_cluster(deployment: Deployment) -> bool:
+    return deployment.is_cluster
+
+
+FAULTS = {
+    "kill": Event(kill, 4),
+    "stop": Event(stop, 2),
+    "pause": Event(for_a_while("is_paused", True), 1.5, is_cluster),
+    "partition": Event(partition, 3, is_cluster),
+    "bad-links": Event(bad_links, 2, is_cluster),
+    "resets": Event(for_a_while("reset_sends_per_million", 30_000), 1),
+    "short-sends": Event(for_a_while("split_sends_per_million", 500_000), 0.5),
+    "clock-step": Event(clock_step, 0.5),
+    "power-loss": Event(power_loss, 4, lambda deployment: deployment.is_cluster or deployment.syncs_every_write),
+    "disk-stall": Event(for_a_while("is_disk_stalled", True), 1),
+    "disk-full": Event(for_a_while("is_disk_full", True), 0.5),
+    "disk-error": Event(disk_error, 1),
+}
+OPERATIONS = {
+    "checkpoint": Event(checkpoint, 3),
+    "move": Event(move, 3, is_cluster),
+    "join": Event(join_or_leave, 1.5, is_cluster),
+    "hand-over": Event(hand_over, 0.5, is_cluster),
+    "mode": Event(change_mode, 3, is_cluster),
+}

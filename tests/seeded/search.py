@@ -1,0 +1,171 @@
+"""Runs seeds, each in namespaces of its own, and reports those that fail.
+
+A seed chooses the nodes, their settings, the workloads, the faults and the order of all threads.
+It repeats exactly with the same binaries.
+"""
+
+import argparse
+import os
+import queue
+import shlex
+import shutil
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from pathlib import Path
+
+# Real time. The scheduler ends a run that blocks, and a run ends itself after too much simulated time.
+RUN_LIMIT_S = 600
+LOG_LINES = 30
+# It waits for a lock of libc, which the scheduler does not know.
+BLOCKING_PROGRAM = """
+import ctypes, threading
+ctypes.CDLL(None).prctl(15, b"stuck-thread")
+threading.Event().wait()
+"""
+
+
+@dataclass
+class Result:
+    seed: int
+    directory: Path
+    has_passed: bool
+    report: str
+    processor_s: float
+
+
+class Search:
+    def __init__(self, options: argparse.Namespace) -> None:
+        self.options = options
+        self.deadline = time.monotonic() + 60 * options.minutes
+        self.arguments = [f"--{name}={value}" for name in ("only", "plant") if (value := getattr(options, name))]
+        self.processors: queue.Queue[int] = queue.Queue()
+        for processor in sorted(os.sched_getaffinity(0)):
+            self.processors.put(processor)
+
+    def isolated(self, seed: int, program: Sequence[str]) -> Result:
+        """However the program ends, the kernel then kills its nodes."""
+        directory = Path(tempfile.mkdtemp(prefix=f"carousel-seed-{seed}-"))
+        # One thread runs at a time, and passing the baton is quickest on one processor.
+        processor = self.processors.get()
+        argv = ["setpriv", "--pdeathsig", "KILL", "taskset", "--cpu-list", str(processor), "unshare"]
+        argv += ["--user", "--map-root-user"] if os.geteuid() else []
+        argv += ["--net", "--mount", "--pid", "--mount-proc", "--fork", "--kill-child", "tests/seeded/isolate"]
+        argv += [str(path.resolve()) for path in (self.options.binaries, self.options.target, directory)]
+        argv += [str(seed), sys.executable, "-BSu", *program]
+        with (directory / "report").open("w") as output:
+            process = subprocess.Popen(argv, stdin=subprocess.DEVNULL, stdout=output, stderr=output)
+        limit = threading.Timer(RUN_LIMIT_S, process.kill)
+        limit.start()
+        _, status, usage = os.wait4(process.pid, 0)
+        report = (directory / "report").read_text()
+        if limit.finished.is_set():
+            report += f"The run has not ended within {RUN_LIMIT_S} real seconds.\n"
+        limit.cancel()
+        self.processors.put(processor)
+        return Result(seed, directory, status == 0, report, usage.ru_utime + usage.ru_stime)
+
+    def run(self, seed: int) -> Result | None:
+        if time.monotonic() > self.deadline:
+            return None
+        program = ["tests/seeded/one_seed.py", *self.arguments]
+        result = self.isolated(seed, program)
+        if self.options.twice:
+            again = self.isolated(seed, program)
+            if summary_of(again) == summary_of(result):
+                shutil.rmtree(again.directory)
+            else:
+                result.has_passed = False
+                result.report += f"The seed does not replay: see {again.directory}, with {summary_of(again)}\n"
+        return result
+
+    def results(self) -> Iterator[Result]:
+        with ThreadPoolExecutor(self.options.jobs) as pool:
+            yield from filter(None, pool.map(self.run, self.options.seeds))
+
+    def show_failure(self, result: Result) -> None:
+        print(f"=== seed {result.seed} has failed")
+        for log in sorted(result.directory.glob("node-*.log")):
+            print(f"--- end of {log}", *log.read_text(errors="replace").splitlines()[-LOG_LINES:], sep="\n")
+        print(f"--- {result.directory / 'report'}\n{result.report}", end="")
+        binaries = [f"{name}={value}" for name, value in os.environ.items() if name == "CAROUSEL_BIN_DIR"]
+        print("To replay:", shlex.join([*binaries, "tests/seeded/run", *self.arguments, str(result.seed)]))
+
+    def check_the_supervisor(self) -> None:
+        result = self.isolated(0, ["-c", BLOCKING_PROGRAM])
+        assert not result.has_passed and "thread 'stuck-thread'" in result.report, result.report
+        shutil.rmtree(result.directory)
+        print(f"As it should: {result.report}", end="")
+
+
+def summary_of(result: Result) -> str:
+    """The line with the hash of all choices."""
+    return next((line for line in result.report.splitlines() if line.startswith("hash ")), "no hash")
+
+
+def seed_range(text: str) -> range:
+    first, _, last = text.partition("-")
+    if not (seeds := range(int(first), int(last or first) + 1)):
+        raise ValueError(text)
+    return seeds
+
+
+def parse_options() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(prog="tests/seeded/run", description=__doc__)
+    add = parser.add_argument
+    add("seeds", type=seed_range, help="one seed, or FIRST-LAST")
+    add("--only", metavar="NAMES", help="choose among these shapes, workloads and events, such as lone,bank,kill")
+    add("--twice", action="store_true", help="run each seed twice, and compare the hashes")
+    add("--plant", metavar="BUG", help="plant a bug of planted.rs, and succeed as soon as a seed finds it")
+    add("--minutes", type=float, default=float("inf"), help="start no seed after this time")
+    add("--jobs", type=int, default=len(os.sched_getaffinity(0)), help="seeds at once (default: %(default)s)")
+    add("--keep", action="store_true", help="keep the logs of seeds that pass")
+    add("--check-supervisor", action="store_true", help="first show that a blocked thread ends its run")
+    add("--binaries", type=Path, required=True, help=argparse.SUPPRESS)
+    add("--target", type=Path, required=True, help=argparse.SUPPRESS)
+    options = parser.parse_args()
+    server = options.binaries / "carousel-server"
+    program = server.read_bytes() if server.exists() else b""
+    if b"scheduler_point" not in program:
+        parser.error(f"{server} is not a test build: run cargo test --workspace --no-run")
+    if options.plant and f"\n    {options.plant},\n" not in Path("server/crates/cluster/src/planted.rs").read_text():
+        parser.error(f"planted.rs has no bug named {options.plant}")
+    return options
+
+
+def main() -> None:
+    options = parse_options()
+    search = Search(options)
+    if options.check_supervisor:
+        search.check_the_supervisor()
+    results = []
+    for result in search.results():
+        results.append(result)
+        if not result.has_passed:
+            search.show_failure(result)
+            # Without a hash, the run has not even begun, or the scheduler has ended it.
+            if options.plant or summary_of(result) == "no hash":
+                search.deadline = 0
+            continue
+        print(result.report if len(options.seeds) == 1 else "", end="")
+        print(f"seed {result.seed}: {summary_of(result)}, {result.processor_s:.1f} processor seconds")
+        if options.keep:
+            print(f"Its logs are in {result.directory}")
+        else:
+            shutil.rmtree(result.directory)
+    failed = [result for result in results if not result.has_passed]
+    total_s = sum(result.processor_s for result in results)
+    print(f"{len(results)} seeds in {total_s:.0f} processor seconds. Failed: {[it.seed for it in failed] or 'none'}")
+    if options.plant:
+        is_found = any(summary_of(result) != "no hash" for result in failed)
+        sys.exit(None if is_found else f"No seed has found {options.plant}.")
+    sys.exit(1 if failed else None)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,201 @@
+"""Workloads that repeat a short experiment, and judge each at once."""
+
+import asyncio
+from abc import abstractmethod
+from collections.abc import Iterator
+from contextlib import ExitStack, suppress
+from typing import Any
+
+from proxy_clients import REPLY_LIMIT_S, Endpoint
+from resp import PORT, Command, Error, read_reply
+from scene import Scene
+from workloads import Task, Workload
+
+
+class Trials(Workload):
+    successes_min = 2
+    client_count = 2
+    pause_s = 0.005
+
+    def __init__(self, scene: Scene) -> None:
+        super().__init__(scene)
+        self.completed = 0
+
+    @abstractmethod
+    async def trial(self) -> bool:
+        """Returns false if a fault has prevented a verdict."""
+
+    async def step(self) -> None:
+        has_verdict = await self.trial()
+        self.completed += has_verdict
+
+    def clients(self) -> Iterator[Task]:
+        yield from (self.repeat(self.step, self.pause_s) for _ in range(self.client_count))
+
+    def successes(self) -> int:
+        return self.completed
+
+    async def verify(self) -> None:
+        """Each trial has been judged already."""
+
+    def succeeded(self, *replies: Any) -> bool:
+        for reply in replies:
+            self.scene.outcome(f"requests of {type(self).__name__.lower()}", reply)
+        return not any(isinstance(reply, Error) for reply in replies)
+
+    async def think(self) -> None:
+        """Sometimes for longer than an operation takes."""
+        await asyncio.sleep(self.scene.dice.uniform(0, self.scene.dice.choice((0.01, 1))))
+
+    async def write_elsewhere(self, key: str) -> bool:
+        with self.scene.any_endpoint().connection() as writer:
+            return self.succeeded(await writer.call("SET", key, "changed"))
+
+
+class Watches(Trials):
+    """EXEC fails after another client has written a watched key."""
+
+    async def trial(self) -> bool:
+        key, endpoint = self.scene.new_key("watched"), self.scene.any_endpoint()
+        with endpoint.connection() as watcher:
+            if not self.succeeded(await watcher.call("WATCH", key)):
+                return False
+            await self.think()
+            if not await self.write_elsewhere(key):
+                return False
+            await self.think()
+            *_, reply = await watcher.pipeline([["MULTI"], ["DEL", key], ["EXEC"]])
+        assert not isinstance(reply, list), f"WATCH at {endpoint} has missed a write of {key}"
+        return reply is None
+
+
+class Scans(Trials):
+    """SCAN and KEYS return every key that exists all the time."""
+
+    client_count = 1
+
+    def __init__(self, scene: Scene) -> None:
+        super().__init__(scene)
+        self.keys: set[str] = set()
+
+    async def trial(self) -> bool:
+        scene, endpoint = self.scene, self.scene.any_endpoint()
+        with endpoint.connection() as connection:
+            new = [f"scanned:{next(scene.numbers)}" for _ in range(10)] + [scene.new_key("scanned") for _ in range(5)]
+            replies = await connection.pipeline([("SET", key, 1) for key in new])
+            self.keys.update(key for key, reply in zip(new, replies, strict=True) if self.succeeded(reply))
+            cursor, missing, count = "0", set(self.keys), 5
+            while True:
+                reply = await connection.call("SCAN", cursor, "MATCH", "*scanned:*", "COUNT", count)
+                if self.succeeded(reply):
+                    cursor, missing, count = reply[0], missing - set(reply[1]), min(2 * count, 10_000)
+                    if cursor == "0":
+                        break
+                elif not scene.deployment.is_cluster:
+                    # A lone node's cursors depend on its number of shards, which a restart may change.
+                    return False
+                await asyncio.sleep(scene.dice.uniform(0, 0.15))
+            assert not missing, f"SCAN at {endpoint} has missed {sorted(missing)}"
+            if self.succeeded(reply := await connection.call("KEYS", "*scanned:*")):
+                assert not (missing := self.keys - set(reply)), f"KEYS at {endpoint} has missed {sorted(missing)}"
+        return True
+
+
+class Caches(Trials):
+    """A client that has cached a key is told of its change, or loses its connection."""
+
+    async def trial(self) -> bool:
+        key, endpoint = self.scene.new_key("cached"), self.scene.any_endpoint()
+        with endpoint.connection() as listener, endpoint.connection() as reader:
+            listener_id, subscribed = await listener.pipeline([["CLIENT", "ID"], ["SUBSCRIBE", "__redis__:invalidate"]])
+            if not self.succeeded(listener_id, subscribed):
+                return False
+            commands: list[Command] = [("CLIENT", "TRACKING", "ON", "REDIRECT", listener_id), ("GET", key)]
+            if await reader.pipeline(commands) != ["OK", None]:
+                return False
+            await self.think()
+            if not await self.write_elsewhere(key):
+                return False
+            assert listener.stream
+            push = asyncio.ensure_future(read_reply(listener.stream[0]))
+            await asyncio.wait([push], timeout=REPLY_LIMIT_S)
+            if push.cancel():
+                assert await reader.call("PING") != "PONG", f"{endpoint} has not invalidated {key}"
+                return False
+            with suppress(OSError, EOFError):
+                assert push.result()[2] in (None, [key]), f"{endpoint} invalidates {push.result()}, not {key}"
+                return True
+            return False
+
+
+class Turns(Trials):
+    """Between events, a new pop does not overtake blocked clients of a lone node or of an unsharded database."""
+
+    # Far longer than the stalls of one request.
+    SETTLING_S = 0.5
+
+    async def trial(self) -> bool:
+        scene, key = self.scene, self.scene.new_key("turns")
+        disturbances = scene.disturbances
+        with ExitStack() as stack:
+            *workers, latecomer = (stack.enter_context(scene.any_endpoint().connection()) for _ in range(4))
+            pops = asyncio.gather(*(worker.call("BLPOP", key, 1) for worker in workers))
+            await asyncio.sleep(self.SETTLING_S)
+            pushed, late = await latecomer.pipeline([("RPUSH", key, *range(len(workers))), ("BLPOP", key, "0.1")])
+            replies = await pops
+        keeps_order = not scene.deployment.is_cluster or await scene.deployment.home_slot() is not None
+        if not self.succeeded(pushed, late, *replies) or scene.is_disturbed or scene.disturbances != disturbances:
+            return False
+        assert late is None or not keeps_order, f"a pop of {key} has overtaken a blocked client: {late} before {replies}"
+        return True
+
+
+class NodeCommands(Trials):
+    """Commands on all keys of a node are never redirected: a cluster client would follow, and miss that node."""
+
+    DATABASE = 3
+    client_count = 1
+    pause_s = 0.02
+
+    async def trial(self) -> bool:
+        command = self.scene.dice.choice((["FLUSHDB"], ["FLUSHDB"], ["DBSIZE"], ["KEYS", "*"], ["SCAN", "0"]))
+        with ExitStack() as stack:
+            endpoints = [Endpoint(node.ip, PORT, self.DATABASE) for node in self.scene.deployment.nodes]
+            connections = [stack.enter_context(endpoint.connection()) for endpoint in endpoints]
+            replies = await asyncio.gather(*(connection.call(*command) for connection in connections))
+        return self.succeeded(*replies[: len(self.scene.deployment.hosts)])
+
+
+class Scripts(Trials):
+    """A script that runs for long is still atomic. It writes only some of the keys that it locks."""
+
+    SCRIPT = """
+    local count = redis.call('INCR', KEYS[1])
+    for _ = 1, tonumber(ARGV[1]) do end
+    redis.call('EXISTS', KEYS[3])
+    return {count, redis.call('INCR', KEYS[2])}
+    """
+    successes_min = 10
+    client_count = 4
+
+    def __init__(self, scene: Scene) -> None:
+        super().__init__(scene)
+        # By pair of counters, the highest acknowledged count.
+        self.counts = {(scene.new_key("counter"), scene.new_key("counter")): 0 for _ in range(4)}
+
+    async def trial(self) -> bool:
+        scene = self.scene
+        pair, before = scene.dice.choice(list(self.counts.items()))
+        steps = scene.dice.choice((0, 0, 0, 0, 20_000, 300_000))
+        with scene.any_endpoint().connection() as connection:
+            reply = await connection.call("EVAL", self.SCRIPT, 3, *pair, scene.new_key("unwritten"), steps)
+        if not self.succeeded(reply):
+            return False
+        assert before < reply[0] == reply[1], f"the counters {pair} were {before}, and an increment gives {reply}"
+        self.counts[pair] = max(self.counts[pair], reply[0])
+        return True
+
+    async def verify(self) -> None:
+        for pair, count in self.counts.items():
+            [[first, second]] = await self.scene.any_endpoint().read(["MGET", *pair])
+            assert first == second and int(first or 0) >= count, f"{pair} were {count}, and are {first} and {second}"

@@ -511,6 +511,43 @@ def test_a_restarting_member_takes_no_write_for_another_nodes_slot():
                     assert codes.result() <= {"LOADING", "MOVED", "CLUSTERDOWN"}
 
 
+def test_a_watch_from_the_time_of_loading_does_not_miss_a_write(tmp_path):
+    def watch_while_loading(stack):
+        node.kill()
+        node.spawn()
+        deadline = time.monotonic() + harness.START_SECONDS
+        while time.monotonic() < deadline:
+            with suppress(ConnectionRefusedError):
+                client = stack.enter_context(Client(node.port))
+                watched, value = client.pipeline(["WATCH", "key"], ["GET", "key"])
+                assert watched == "OK"
+                return isinstance(value, Error) and client
+        raise TimeoutError(f"{node.name} does not listen")
+
+    with harness.carousel(tmp_path, shards=1).start() as node, ExitStack() as stack:
+        ask(node.port, "EVAL", "for n = 1, 50000 do redis.call('SET', n, n) end", 0)
+        watcher = eventually("a WATCH meets the loading", lambda: watch_while_loading(stack))
+        eventually("the node takes a write", lambda: ask(node.port, "SET", "key", "theirs") == "OK")
+        assert watcher.pipeline(*multi(["SET", "key", "mine"]))[-1] is None
+        assert watcher.pipeline(["WATCH", "key"], *multi(["GET", "key"]))[-1] == ["theirs"]
+
+
+def test_a_flush_that_waits_for_its_slots_does_not_spin():
+    with harness.Cluster(settings=["--handover-timeout", "1000"]).create(2) as cluster:
+        node, other = cluster.nodes
+        other.kill()
+        node.kill()
+        node.start()
+
+        def processor_seconds():
+            return sum(float(info(node, "cpu")[f"used_cpu_{mode}"]) for mode in ("user", "sys"))
+
+        began, before = time.monotonic(), processor_seconds()
+        assert isinstance(ask(node.port, "FLUSHALL"), Error)
+        assert time.monotonic() - began >= 1
+        assert processor_seconds() - before < 0.3
+
+
 @contextmanager
 def hung(node, shard):
     """Stops one shard's thread during the block. A signal would stop the whole node."""

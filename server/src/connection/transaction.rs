@@ -89,6 +89,11 @@ impl Connection {
             Err(text) => return self.fail(text),
         };
         self.session.client.set_watch(&dirty);
+        if self.view.is_loading && !self.session.is_proxy {
+            // The loaded shards will replace these, and the node may turn out not to serve the keys. So EXEC must fail.
+            dirty.set();
+            return self.reply(|out| out.ok());
+        }
         for (n, key) in new.iter().enumerate() {
             if self.session.is_proxy || !self.handle.try_enter(self.handle.owner(key.0)) {
                 return later(Task::Watch(new[n..].to_vec()));

@@ -170,6 +170,13 @@ impl Attempt<'_> {
                 Err(refusal) => return Err(self.refused_on(shard, refusal)),
             }
         }
+        // Before the locks are taken: releasing them would wake this request, and it would spin until it is admitted.
+        if footprint.need.flushes {
+            let admitted = self.handle.core_of(shard).admit_flush(self.now);
+            if let Some(refusal) = admitted.err().filter(Refusal::waits) {
+                return Err(self.refused_on(shard, refusal));
+            }
+        }
         if footprint.need.grows {
             let admitted = self.handle.core_of(shard).admit_by_indexes(None);
             admitted

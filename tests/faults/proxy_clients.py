@@ -62,6 +62,7 @@ class Round:
 
     def __init__(self, name: str, tags: Sequence[str], dice: random.Random) -> None:
         self.name, self.tags, self.dice = name, tags, dice
+        self.bursts: Sequence[int] = BURSTS
         self.numbers = itertools.count(1)
         # By client and activity: when the latest request was sent that has succeeded.
         self.served: dict[tuple[Endpoint, str], float] = {}
@@ -105,7 +106,7 @@ class Round:
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(receive())
                 while not (self.stopping or writer.is_closing()):
-                    if not (burst := list(itertools.islice(requests, self.dice.choice(BURSTS)))):
+                    if not (burst := list(itertools.islice(requests, self.dice.choice(self.bursts)))):
                         break
                     writer.write(b"".join(encode(command) for request in burst for command in request.commands))
                     self.tally["bursts sent while replies were outstanding"] += not outstanding.empty()

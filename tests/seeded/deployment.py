@@ -104,6 +104,8 @@ class Deployment:
         self.dice, self.shape = dice, shape
         self.settings = choose_values(dice, SETTINGS) | ({"appendonly": "yes"} if shape == "lone" else {})
         self.environment = choose_values(dice, LIMITS) | ({"CAROUSEL_PLANTED_BUG": planted_bug} if planted_bug else {})
+        # One way, between any two nodes.
+        self.latency_ns = dice.choice((0, 0, MS, 12 * MS))
         self.nodes: list[Node] = []
         self.admin_runs = itertools.count(1)
         for _ in range(1 if shape == "lone" else 3):
@@ -127,6 +129,9 @@ class Deployment:
 
     def add_node(self) -> Node:
         self.nodes.append(Node(len(self.nodes) + 1, self.dice, self.settings, self.environment))
+        for source, destination in itertools.permutations(self.nodes, 2):
+            if self.nodes[-1] in (source, destination):
+                source.host.delay_ns[destination.number] = self.latency_ns
         return self.nodes[-1]
 
     async def create(self) -> None:

@@ -34,7 +34,7 @@ def victims(scene: Scene, what: str, *, may_be_several: bool = False) -> list[No
 
 async def outage(scene: Scene) -> None:
     """Ends before, around or well after a failover."""
-    for _ in range(scene.dice.choice((1, 3, 6)) if scene.deployment.is_cluster else 1):
+    for _ in range(scene.dice.choice((1, 4, 8)) if scene.deployment.is_cluster else 1):
         await asyncio.sleep(scene.dice.uniform(0, 0.5))
         scene.burst(0.02)
     scene.burst()
@@ -125,7 +125,7 @@ async def delay_links(scene: Scene, links: list[tuple[Node, Node]], delay_ns: in
         source.host.delay_ns[destination.number] = delay_ns
     await outage(scene)
     for source, destination in links:
-        source.host.delay_ns[destination.number] = 0
+        source.host.delay_ns[destination.number] = scene.deployment.latency_ns
 
 
 async def partition(scene: Scene) -> None:
@@ -169,18 +169,40 @@ async def move(scene: Scene) -> None:
     await move_to(scene, scene.dice.choice(scene.deployment.nodes))
 
 
+async def start_nodes(scene: Scene, count: int) -> list[Node]:
+    nodes = [scene.deployment.add_node() for _ in range(count)]
+    scene.renew_stalls()
+    for node in nodes:
+        node.host.has_journal = scene.deployment.nodes[0].host.has_journal
+        node.start()
+    await scene.deployment.await_answers(nodes)
+    return nodes
+
+
 async def join_or_leave(scene: Scene) -> None:
     deployment = scene.deployment
     if len(deployment.nodes) > len(deployment.hosts):
         await deployment.admin("remove-node", deployment.nodes[-1].address)
         return
-    node = deployment.add_node()
-    node.host.has_journal = deployment.nodes[0].host.has_journal
-    scene.renew_stalls()
-    node.start()
-    await deployment.await_answers([node])
+    [node] = await start_nodes(scene, 1)
     if await deployment.admin("add-node", node.address):
         await move_to(scene, node)
+
+
+async def create(scene: Scene) -> None:
+    """Makes a lone node with keys and clients a standalone cluster."""
+    deployment = scene.deployment
+    if len(deployment.nodes) > 1:
+        await checkpoint(scene)
+        return
+    await start_nodes(scene, 2)
+    addresses = [node.address for node in deployment.nodes]
+    if await deployment.admin("create", "--standalone", "--wait", *addresses):
+        deployment.shape = "standalone"
+    else:
+        # Open sessions prevent it.
+        for node in deployment.nodes[1:]:
+            node.kill()
 
 
 async def hand_over(scene: Scene) -> None:
@@ -191,6 +213,19 @@ async def change_mode(scene: Scene) -> None:
     deployment = scene.deployment
     is_sharded = await deployment.home_slot() is None
     await deployment.admin("database", "unshard" if is_sharded else "shard", deployment.database)
+
+
+def repeated(operation: Callable[[Scene], Task]) -> Callable[[Scene], Task]:
+    """Some bugs need an operation to follow another closely."""
+
+    async def run(scene: Scene) -> None:
+        await operation(scene)
+        if scene.dice.random() < 0.5:
+            await asyncio.sleep(scene.dice.uniform(0, 0.3))
+            scene.burst()
+            await operation(scene)
+
+    return run
 
 
 def is_cluster(deployment: Deployment) -> bool:
@@ -212,9 +247,10 @@ FAULTS = {
     "disk-error": Event(disk_error, 1),
 }
 OPERATIONS = {
-    "checkpoint": Event(checkpoint, 3),
-    "move": Event(move, 3, is_cluster),
+    "checkpoint": Event(repeated(checkpoint), 3),
+    "create": Event(create, 0.1, lambda deployment: not deployment.is_cluster),
+    "move": Event(repeated(move), 3, is_cluster),
     "join": Event(join_or_leave, 1.5, is_cluster),
     "hand-over": Event(hand_over, 0.5, is_cluster),
-    "mode": Event(change_mode, 3, is_cluster),
+    "mode": Event(repeated(change_mode), 3, is_cluster),
 }

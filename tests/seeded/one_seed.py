@@ -14,7 +14,7 @@ from deployment import RECOVERY_LIMIT_S, SHAPES, Deployment, tell
 from events import FAULTS, OPERATIONS, Event
 from scene import Scene
 from scheduler import CONTROLS, SEED, elapsed_s
-from trials import Caches, NodeCommands, Scans, Scripts, Turns, Watches
+from trials import Caches, FreshReads, NodeCommands, Scans, Scripts, Turns, Watches
 from workloads import Bank, Flushes, Locks, Pipelines, Queues, Registers, Task, Workload
 
 # Each seed has one of these, which find any lost write, and two of the others.
@@ -23,13 +23,13 @@ OTHERS: dict[str, Callable[[Scene], Workload]] = {
     "queues": Queues,
     "flushes": Flushes,
     "locks": Locks,
-    "watches": Watches,
     "scans": Scans,
     "caches": Caches,
-    "turns": Turns,
     "node-commands": NodeCommands,
     "scripts": Scripts,
 }
+# These send so little that every seed has them.
+CHEAP: dict[str, Callable[[Scene], Workload]] = {"watches": Watches, "turns": Turns, "reads": FreshReads}
 RUN_LIMIT_S = 600
 
 
@@ -39,8 +39,8 @@ class Run:
         self.tasks: list[asyncio.Task[None]] = []
         self.deployment = Deployment(self.dice, self.choose(SHAPES), planted_bug)
         self.scene = Scene(self.deployment, self.dice)
-        names = [self.choose(dict.fromkeys(table, 1)) for table in (LEDGERS, OTHERS, OTHERS)]
-        self.workloads = {name: (LEDGERS | OTHERS)[name](self.scene) for name in dict.fromkeys(names)}
+        names = [self.choose(dict.fromkeys(table, 1)) for table in (LEDGERS, OTHERS, OTHERS)] + list(CHEAP)
+        self.workloads = {name: (LEDGERS | OTHERS | CHEAP)[name](self.scene) for name in dict.fromkeys(names)}
         count = 3 if self.deployment.is_cluster else 6
         self.rounds = [(self.choose_event(OPERATIONS), self.choose_event(FAULTS)) for _ in range(count)]
         for node in self.deployment.nodes:
@@ -60,7 +60,8 @@ class Run:
 
     async def execute(self) -> None:
         deployment, scene = self.deployment, self.scene
-        print(f"seed {SEED}: {deployment.shape} with {', '.join(self.workloads)}; stalls {scene.stalls}")
+        print(f"seed {SEED}: {deployment.shape} with {', '.join(self.workloads)}")
+        print(f"stalls {scene.stalls}, latency {deployment.latency_ns} ns")
         print(*(f"{name}={value}" for name, value in (deployment.settings | deployment.environment).items()))
         await deployment.create()
         clients = [self.start(client) for workload in self.workloads.values() for client in workload.clients()]
@@ -91,6 +92,9 @@ class Run:
         scene.is_disturbed = True
         running = self.start(OPERATIONS[operation].run(scene))
         await asyncio.wait([running], timeout=self.dice.choice((self.dice.uniform(0, 0.1), self.dice.random(), 3)))
+        if operation == "create":
+            # An interrupted creation needs an operator.
+            await running
         scene.burst()
         await asyncio.sleep(self.dice.uniform(0, 0.05))
         await FAULTS[fault].run(scene)

@@ -10,7 +10,7 @@ from scheduler import MS, US, elapsed_s
 
 # Between bursts, clients pause so many times as long.
 LULL_FACTOR = 40
-LULL_PAUSE_S_MAX = 1.5
+LULL_PAUSE_S_MAX = 2
 # The chance of a first visit per million, and the shortest and longest stall.
 MANY_SHORT_STALLS = (80_000, 10 * US, 3 * MS)
 MIXED_STALLS = (30_000, 10 * US, 40 * MS)
@@ -23,6 +23,7 @@ class Scene(Round):
     def __init__(self, deployment: Deployment, dice: random.Random) -> None:
         super().__init__("seed", [f"t{number}" for number in dice.sample(range(1000), 4)], dice)
         self.deployment = deployment
+        self.bursts = (1, 1, 2, 4, 8, 24)
         # Whether a round of events is running, and how many have ended.
         self.is_disturbed = False
         self.disturbances = 0
@@ -57,8 +58,10 @@ class Scene(Round):
     def renew_stalls(self) -> None:
         for host in (node.host for node in self.deployment.nodes):
             host.stalls_per_million, host.stall_ns_min, host.stall_ns_max = self.stalls
+            quarter = self.dice.getrandbits(64) & self.dice.getrandbits(64)
+            host.starved_threads = self.dice.choice((0, quarter))
             host.forget_visits()
 
     def end_stalls(self) -> None:
         for node in self.deployment.nodes:
-            node.host.stalls_per_million = 0
+            node.host.stalls_per_million = node.host.starved_threads = 0

@@ -21,6 +21,7 @@ class Host(ctypes.Structure):
         ("stalls_per_million", c_uint64),
         ("stall_ns_min", c_uint64),
         ("stall_ns_max", c_uint64),
+        ("starved_threads", c_uint64),
         ("is_paused", c_bool),
         ("dies_after_stall", c_bool),
         ("signal", c_int32),

@@ -20,7 +20,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 # Real time. The scheduler ends a run that blocks, and a run ends itself after too much simulated time.
-RUN_LIMIT_S = 600
+RUN_LIMIT_S = 300
 LOG_LINES = 30
 # It waits for a lock of libc, which the scheduler does not know.
 BLOCKING_PROGRAM = """

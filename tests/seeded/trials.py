@@ -7,7 +7,7 @@ from contextlib import ExitStack, suppress
 from typing import Any
 
 from proxy_clients import REPLY_LIMIT_S, Endpoint
-from resp import PORT, Command, Error, read_reply
+from resp import PORT, Command, Connection, Error, read_reply
 from scene import Scene
 from workloads import Task, Workload
 
@@ -45,15 +45,19 @@ class Trials(Workload):
 
     async def think(self) -> None:
         """Sometimes for longer than an operation takes."""
-        await asyncio.sleep(self.scene.dice.uniform(0, self.scene.dice.choice((0.01, 1))))
+        await asyncio.sleep(self.scene.dice.uniform(0, self.scene.dice.choice((0.01, 0.5, 1))))
 
     async def write_elsewhere(self, key: str) -> bool:
+        """Often deletes the key again, because a change counts even if it leaves no trace."""
+        commands = [["SET", key, "changed"], ["DEL", key]][: self.scene.dice.choice((1, 2, 2))]
         with self.scene.any_endpoint().connection() as writer:
-            return self.succeeded(await writer.call("SET", key, "changed"))
+            return self.succeeded(*await writer.pipeline(commands))
 
 
 class Watches(Trials):
     """EXEC fails after another client has written a watched key."""
+
+    client_count = 8
 
     async def trial(self) -> bool:
         key, endpoint = self.scene.new_key("watched"), self.scene.any_endpoint()
@@ -67,6 +71,27 @@ class Watches(Trials):
             *_, reply = await watcher.pipeline([["MULTI"], ["DEL", key], ["EXEC"]])
         assert not isinstance(reply, list), f"WATCH at {endpoint} has missed a write of {key}"
         return reply is None
+
+
+class FreshReads(Trials):
+    """Every node shows an acknowledged write. These clients give up soon, so they keep asking during an outage."""
+
+    TIMEOUT_S = 0.2
+    client_count = 1
+
+    async def call(self, endpoint: Endpoint, *command: str) -> Any:
+        with endpoint.connection() as connection:
+            connection.timeout_s = self.TIMEOUT_S
+            return await connection.call(*command)
+
+    async def trial(self) -> bool:
+        key = f"fresh:{next(self.scene.numbers)}"
+        if not self.succeeded(await self.call(self.scene.any_endpoint(), "SET", key, "written")):
+            return False
+        replies = await asyncio.gather(*(self.call(endpoint, "GET", key) for endpoint in self.scene.endpoints()))
+        assert None not in replies, f"a read misses the acknowledged {key}: {replies}"
+        await asyncio.sleep(0.03)
+        return self.succeeded(*replies)
 
 
 class Scans(Trials):
@@ -134,19 +159,27 @@ class Turns(Trials):
     # Far longer than the stalls of one request.
     SETTLING_S = 0.5
 
+    async def pop(self, connection: Connection, key: str, delay_s_max: float, timeout: str) -> Any:
+        await asyncio.sleep(self.scene.dice.uniform(0, delay_s_max))
+        return await connection.call("BLPOP", key, timeout)
+
     async def trial(self) -> bool:
         scene, key = self.scene, self.scene.new_key("turns")
+        if scene.is_disturbed:
+            return False
         disturbances = scene.disturbances
         with ExitStack() as stack:
-            *workers, latecomer = (stack.enter_context(scene.any_endpoint().connection()) for _ in range(4))
-            pops = asyncio.gather(*(worker.call("BLPOP", key, 1) for worker in workers))
+            producer, *workers = (stack.enter_context(scene.any_endpoint().connection()) for _ in range(5))
+            latecomers = [stack.enter_context(endpoint.connection()) for endpoint in scene.endpoints()]
+            pops = asyncio.gather(*(self.pop(worker, key, 0.05, "1") for worker in workers))
             await asyncio.sleep(self.SETTLING_S)
-            pushed, late = await latecomer.pipeline([("RPUSH", key, *range(len(workers))), ("BLPOP", key, "0.1")])
-            replies = await pops
+            late_pops = asyncio.gather(*(self.pop(latecomer, key, 0.015, "0.1") for latecomer in latecomers))
+            pushed = await producer.call("RPUSH", key, *range(len(workers)))
+            late, replies = await late_pops, await pops
         keeps_order = not scene.deployment.is_cluster or await scene.deployment.home_slot() is not None
-        if not self.succeeded(pushed, late, *replies) or scene.is_disturbed or scene.disturbances != disturbances:
+        if not self.succeeded(pushed, *late, *replies) or scene.is_disturbed or scene.disturbances != disturbances:
             return False
-        assert late is None or not keeps_order, f"a pop of {key} has overtaken a blocked client: {late} before {replies}"
+        assert not (any(late) and keeps_order), f"a pop of {key} has overtaken a blocked client: {late} before {replies}"
         return True
 
 
@@ -186,7 +219,7 @@ class Scripts(Trials):
     async def trial(self) -> bool:
         scene = self.scene
         pair, before = scene.dice.choice(list(self.counts.items()))
-        steps = scene.dice.choice((0, 0, 0, 0, 20_000, 300_000))
+        steps = scene.dice.choice((*[0] * 16, 5000, 5000, 20_000, 100_000))
         with scene.any_endpoint().connection() as connection:
             reply = await connection.call("EVAL", self.SCRIPT, 3, *pair, scene.new_key("unwritten"), steps)
         if not self.succeeded(reply):

@@ -113,7 +113,7 @@ class Pipelines(Workload):
 
     def __init__(self, scene: Scene) -> None:
         super().__init__(scene)
-        rates = {DEEP: 400, WIDE: 100}
+        rates = {DEEP: 200, WIDE: 70}
         self.appenders = [Appender(scene, at, kinds, rate) for at in scene.endpoints() for kinds, rate in rates.items()]
         for number, appender in enumerate(self.appenders):
             appender.name = f"log{number}"

@@ -116,6 +116,10 @@ impl Baton {
         &mut self.controls.hosts[host]
     }
 
+    pub fn is_starved(&self) -> bool {
+        self.host().starved_threads >> (self.index % 64) & 1 == 1
+    }
+
     /// Lets simulated time pass while this thread computes.
     pub fn spend(&mut self, ns: u64) {
         self.controls.now_ns += ns;

@@ -60,6 +60,7 @@ unsafe fn await_events(
             return count;
         }
         baton.await_readiness(epoll, until_ns.min(delivery_ns));
+        baton.await_processor();
     }
 }
 

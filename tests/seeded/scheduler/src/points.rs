@@ -13,6 +13,9 @@ use crate::world::{SITES, mix};
 /// A site's chance to stall does not fall after so many visits.
 const VISITS_MAX: u16 = 1000;
 const SWITCHES_PER_MILLION: u64 = 30_000;
+/// How often a starved thread loses the processor at a point, and for how long.
+const PREEMPTIONS_PER_MILLION: u64 = 5000;
+const STARVED_NS: std::ops::Range<u64> = 1_000_000..32_000_000;
 
 thread_local! {
     static STACK_BASE: Cell<usize> = const { Cell::new(0) };
@@ -46,8 +49,18 @@ impl Baton {
         let chance = host.stalls_per_million / u64::from(host.visits[site]);
         if self.happens(chance) {
             self.stall();
+        } else if self.is_starved() && self.happens(PREEMPTIONS_PER_MILLION) {
+            self.await_processor();
         } else if self.happens(SWITCHES_PER_MILLION) {
             self.sleep(0);
+        }
+    }
+
+    /// Lets a starved thread wait for its turn.
+    pub fn await_processor(&mut self) {
+        if self.is_starved() {
+            let ns = self.random_ns(STARVED_NS.start, STARVED_NS.end);
+            self.sleep(ns);
         }
     }
 

@@ -17,6 +17,8 @@ pub struct Host {
     pub stalls_per_million: u64,
     pub stall_ns_min: u64,
     pub stall_ns_max: u64,
+    /// A bit for each thread's index, modulo 64. These threads are starved: they wake up late, and often stall.
+    pub starved_threads: u64,
     /// None of its threads runs, as after `SIGSTOP`.
     pub is_paused: bool,
     /// Its process is killed at the end of a stall, which is usually in the middle of some rare work.

@@ -79,14 +79,12 @@ class Tree:
                 self.directories[old_directory].pop(old_name, None)
                 self.directories[directory][name] = inode
 
-    def walk(self, path: Path, directory: str) -> Iterator[tuple[Path, File | None]]:
-        """Each path with its file. A directory comes before its entries."""
+    def walk(self, path: Path, directory: str) -> Iterator[tuple[Path, str]]:
+        """Each path with its inode. A directory comes before its entries."""
         for name, inode in self.directories[directory].items():
+            yield path / name, inode
             if inode in self.directories:
-                yield path / name, None
                 yield from self.walk(path / name, inode)
-            else:
-                yield path / name, self.files[inode]
 
 
 def inode_of(path: Path) -> str:
@@ -141,25 +139,32 @@ class Disk:
         """Fails if the server has changed a file through a call that the scheduler does not know."""
         expected = dict(tree.walk(self.path, tree.root))
         assert not (paths := expected.keys() ^ self.path.rglob("*")), f"the journal is wrong about {paths}"
-        for path, file in expected.items():
-            if file:
+        for path, inode in expected.items():
+            if inode not in tree.directories:
+                file = tree.files[inode]
                 with path.open("rb") as real:
                     content = real.read(len(file.content) + PAGE)
                 is_same = content == file.content.ljust(len(content), b"\0") and path.stat().st_size == file.length
                 assert is_same, f"the journal lacks a change of {path}"
 
     def restore(self, tree: Tree) -> None:
-        shutil.rmtree(self.path)
-        self.path.mkdir()
-        self.base = Tree(inode_of(self.path))
-        for path, file in tree.walk(self.path, tree.root):
-            if file:
-                with path.open("wb") as real:
-                    real.write(file.content)
-                    real.truncate(file.length)
-                self.base.files[inode_of(path)] = copy.deepcopy(file)
-            else:
-                path.mkdir()
+        """Existing files keep their inodes. Otherwise the node would take its directory for a copy."""
+        aside = self.path.with_name("aside")
+        aside.mkdir()
+        for path in sorted(self.path.rglob("*"), reverse=True):
+            path.rename(aside / inode_of(path))
+        self.base = Tree(tree.root)
+        for path, inode in tree.walk(self.path, tree.root):
+            if (aside / inode).exists():
+                (aside / inode).rename(path)
+            if inode in tree.directories:
+                path.mkdir(exist_ok=True)
                 self.base.directories[inode_of(path)] = {}
+            else:
+                with path.open("wb") as real:
+                    real.write(tree.files[inode].content)
+                    real.truncate(tree.files[inode].length)
+                self.base.files[inode_of(path)] = copy.deepcopy(tree.files[inode])
             self.base.directories[inode_of(path.parent)][path.name] = inode_of(path)
+        shutil.rmtree(aside)
         self.journal.write_bytes(b"")

@@ -197,7 +197,8 @@ async def create(scene: Scene) -> None:
         return
     await start_nodes(scene, 2)
     addresses = [node.address for node in deployment.nodes]
-    if await deployment.admin("create", "--standalone", "--wait", *addresses):
+    await deployment.admin("create", "--standalone", *addresses)
+    if addresses[0] in str(await ask(deployment.nodes[1].ip, "CAROUSEL", "STATUS")):
         deployment.shape = "standalone"
     else:
         # Open sessions prevent it.

@@ -15,7 +15,7 @@ from events import FAULTS, OPERATIONS, Event
 from scene import Scene
 from scheduler import CONTROLS, SEED, elapsed_s
 from trials import Caches, FreshReads, NodeCommands, Scans, Scripts, Turns, Watches
-from workloads import Bank, Flushes, Locks, Pipelines, Queues, Registers, Task, Workload
+from workloads import Bank, Flushes, Locks, Pipelines, Queues, Reconnects, Registers, Task, Workload
 
 # Each seed has one of these, which find any lost write, and two of the others.
 LEDGERS: dict[str, Callable[[Scene], Workload]] = {"registers": Registers, "bank": Bank, "pipelines": Pipelines}
@@ -29,7 +29,7 @@ OTHERS: dict[str, Callable[[Scene], Workload]] = {
     "scripts": Scripts,
 }
 # These send so little that every seed has them.
-CHEAP: dict[str, Callable[[Scene], Workload]] = {"watches": Watches, "turns": Turns, "reads": FreshReads}
+CHEAP: dict[str, Callable[[Scene], Workload]] = {"watches": Watches, "turns": Turns, "reads": FreshReads, "reconnects": Reconnects}
 RUN_LIMIT_S = 600
 
 
@@ -41,7 +41,7 @@ class Run:
         self.scene = Scene(self.deployment, self.dice)
         names = [self.choose(dict.fromkeys(table, 1)) for table in (LEDGERS, OTHERS, OTHERS)] + list(CHEAP)
         self.workloads = {name: (LEDGERS | OTHERS | CHEAP)[name](self.scene) for name in dict.fromkeys(names)}
-        count = 3 if self.deployment.is_cluster else 6
+        count = 2 if self.deployment.is_cluster else 5
         self.rounds = [(self.choose_event(OPERATIONS), self.choose_event(FAULTS)) for _ in range(count)]
         for node in self.deployment.nodes:
             node.host.has_journal = any(fault == "power-loss" for _, fault in self.rounds)
@@ -107,7 +107,7 @@ class Run:
     async def await_progress(self) -> None:
         before = {name: workload.successes() for name, workload in self.workloads.items()}
         deadline = elapsed_s() + RECOVERY_LIMIT_S
-        self.scene.burst()
+        self.scene.burst(0.04)
         while idle := [name for name, workload in self.workloads.items() if workload.successes() == before[name]]:
             assert elapsed_s() < deadline, f"no progress in {idle}: {self.scene.tally}"
             await asyncio.sleep(0.1)

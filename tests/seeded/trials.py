@@ -90,7 +90,7 @@ class FreshReads(Trials):
             return False
         replies = await asyncio.gather(*(self.call(endpoint, "GET", key) for endpoint in self.scene.endpoints()))
         assert None not in replies, f"a read misses the acknowledged {key}: {replies}"
-        await asyncio.sleep(0.03)
+        await asyncio.sleep(0.05)
         return self.succeeded(*replies)
 
 

@@ -4,15 +4,18 @@ import asyncio
 from abc import ABC, abstractmethod
 from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from contextlib import suppress
 from functools import partial
 
 import ledger
 from coordinators import Site
 from history import STRONG_READS, Client, History
 from load import Load
+from proxy_clients import REPLY_LIMIT_S
 from proxy_flushes import Flusher
 from proxy_logs import DEEP, WIDE, Appender, Subscriber
 from proxy_queues import POPS, Queue
+from resp import Connection, Error
 from scene import Scene
 from scheduler import CHECKER, OUTPUT
 from tellers import READS, TRANSFERS, Branch, Teller
@@ -199,3 +202,35 @@ class Locks(Workload):
 
     async def verify(self) -> None:
         await self.site.verify()
+
+
+class Reconnects(Workload):
+    """Pools of idle connections. When one breaks, it returns as early as it can, with writes that must last."""
+
+    POOL = 3
+    successes_min = 1
+
+    def __init__(self, scene: Scene) -> None:
+        super().__init__(scene)
+        self.acknowledged: list[str] = []
+
+    def clients(self) -> Iterator[Task]:
+        for host in self.POOL * self.scene.deployment.hosts:
+            yield self.until_stop(self.repeat(partial(self.write, Connection(host, REPLY_LIMIT_S)), 0.001))
+
+    async def write(self, connection: Connection) -> None:
+        keys = [f"early:{next(self.scene.numbers)}" for _ in range(4)]
+        replies = await connection.pipeline([("SET", key, 1) for key in keys])
+        self.acknowledged += [key for key, reply in zip(keys, replies, strict=True) if reply == "OK"]
+        if connection.stream and not (isinstance(replies[-1], Error) and replies[-1].code == "LOADING"):
+            with suppress(OSError):
+                await asyncio.wait_for(connection.stream[0].read(), self.scene.dice.uniform(0, 3))
+            connection.close()
+
+    def successes(self) -> int:
+        return len(self.acknowledged)
+
+    async def verify(self) -> None:
+        values = await self.scene.endpoints(0)[0].read(*(("GET", key) for key in self.acknowledged))
+        lost = [key for key, value in zip(self.acknowledged, values, strict=True) if value is None]
+        assert not lost, f"writes lost: {lost}"

@@ -9,12 +9,12 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 
+from clients import Task
 from cluster import ask
 from deployment import Deployment, Node, tell
 from scene import Scene
 from scheduler import CONTROLS, CUT, MS, SECOND
 from slots import slot_of
-from workloads import Task
 
 
 @dataclass(frozen=True)

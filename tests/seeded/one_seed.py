@@ -10,12 +10,12 @@ from collections.abc import Callable, Mapping
 
 import resp
 import scheduler
+from clients import Bank, Flushes, Locks, Pipelines, Queues, Reconnects, Registers, Task, Workload
 from deployment import RECOVERY_LIMIT_S, SHAPES, Deployment, tell
 from events import FAULTS, OPERATIONS, Event
 from scene import Scene
 from scheduler import CONTROLS, SEED, elapsed_s
 from trials import Caches, FreshReads, NodeCommands, Scans, Scripts, Turns, Watches
-from workloads import Bank, Flushes, Locks, Pipelines, Queues, Reconnects, Registers, Task, Workload
 
 # Each seed has one of these, which find any lost write, and two of the others.
 LEDGERS: dict[str, Callable[[Scene], Workload]] = {"registers": Registers, "bank": Bank, "pipelines": Pipelines}
@@ -29,7 +29,12 @@ OTHERS: dict[str, Callable[[Scene], Workload]] = {
     "scripts": Scripts,
 }
 # These send so little that every seed has them.
-CHEAP: dict[str, Callable[[Scene], Workload]] = {"watches": Watches, "turns": Turns, "reads": FreshReads, "reconnects": Reconnects}
+CHEAP: dict[str, Callable[[Scene], Workload]] = {
+    "watches": Watches,
+    "turns": Turns,
+    "reads": FreshReads,
+    "reconnects": Reconnects,
+}
 RUN_LIMIT_S = 600
 
 

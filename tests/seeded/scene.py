@@ -58,8 +58,7 @@ class Scene(Round):
     def renew_stalls(self) -> None:
         for host in (node.host for node in self.deployment.nodes):
             host.stalls_per_million, host.stall_ns_min, host.stall_ns_max = self.stalls
-            quarter = self.dice.getrandbits(64) & self.dice.getrandbits(64)
-            host.starved_threads = self.dice.choice((0, quarter))
+            host.starved_threads = self.dice.getrandbits(64) if self.dice.random() < 0.6 else 0
             host.forget_visits()
 
     def end_stalls(self) -> None:

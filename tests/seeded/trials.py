@@ -6,10 +6,10 @@ from collections.abc import Iterator
 from contextlib import ExitStack, suppress
 from typing import Any
 
+from clients import Task, Workload
 from proxy_clients import REPLY_LIMIT_S, Endpoint
 from resp import PORT, Command, Connection, Error, read_reply
 from scene import Scene
-from workloads import Task, Workload
 
 
 class Trials(Workload):
@@ -122,7 +122,8 @@ class Scans(Trials):
                 await asyncio.sleep(scene.dice.uniform(0, 0.15))
             assert not missing, f"SCAN at {endpoint} has missed {sorted(missing)}"
             if self.succeeded(reply := await connection.call("KEYS", "*scanned:*")):
-                assert not (missing := self.keys - set(reply)), f"KEYS at {endpoint} has missed {sorted(missing)}"
+                missing = self.keys - set(reply)
+                assert not missing, f"KEYS at {endpoint} has missed {sorted(missing)}"
         return True
 
 
@@ -179,7 +180,9 @@ class Turns(Trials):
         keeps_order = not scene.deployment.is_cluster or await scene.deployment.home_slot() is not None
         if not self.succeeded(pushed, *late, *replies) or scene.is_disturbed or scene.disturbances != disturbances:
             return False
-        assert not (any(late) and keeps_order), f"a pop of {key} has overtaken a blocked client: {late} before {replies}"
+        assert not (any(late) and keeps_order), (
+            f"a pop of {key} has overtaken a blocked client: {late} before {replies}"
+        )
         return True
 
 

@@ -93,7 +93,8 @@ class Bank(Workload):
 
     def clients(self) -> Iterator[Task]:
         # A session of CO.EXEC can prevent a change of mode, so some seeds have none.
-        kinds = [*self.scene.dice.sample(TRANSFERS, 3), *self.scene.dice.sample(READS, 2)]
+        transfers = [kind for kind in TRANSFERS if kind != "CO.EXEC" or self.scene.keeps_sessions]
+        kinds = [*self.scene.dice.sample(transfers, 3), *self.scene.dice.sample(READS, 2)]
         for endpoint in 2 * self.scene.endpoints():
             yield self.repeat(partial(self.step, Teller(self.branch, endpoint.host), kinds), 0.008)
 

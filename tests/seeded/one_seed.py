@@ -44,12 +44,14 @@ class Run:
         self.tasks: list[asyncio.Task[None]] = []
         self.deployment = Deployment(self.dice, self.choose(SHAPES), planted_bug)
         self.scene = Scene(self.deployment, self.dice)
-        names = [self.choose(dict.fromkeys(table, 1)) for table in (LEDGERS, OTHERS, OTHERS)] + list(CHEAP)
-        self.workloads = {name: (LEDGERS | OTHERS | CHEAP)[name](self.scene) for name in dict.fromkeys(names)}
         count = 2 if self.deployment.is_cluster else 5
         self.rounds = [(self.choose_event(OPERATIONS), self.choose_event(FAULTS)) for _ in range(count)]
         for node in self.deployment.nodes:
             node.host.has_journal = any(fault == "power-loss" for _, fault in self.rounds)
+        self.scene.keeps_sessions = self.deployment.is_cluster or all(fault != "disk-error" for _, fault in self.rounds)
+        others = [name for name in OTHERS if name != "locks" or self.scene.keeps_sessions]
+        names = [self.choose(dict.fromkeys(table, 1)) for table in (LEDGERS, others, others)] + list(CHEAP)
+        self.workloads = {name: (LEDGERS | OTHERS | CHEAP)[name](self.scene) for name in dict.fromkeys(names)}
 
     def start(self, task: Task) -> asyncio.Task[None]:
         """Its failure ends the run."""

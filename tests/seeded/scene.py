@@ -27,6 +27,8 @@ class Scene(Round):
         # Whether a round of events is running, and how many have ended.
         self.is_disturbed = False
         self.disturbances = 0
+        # A lone node whose log has failed may have lost writes, and so ends its sessions.
+        self.keeps_sessions = True
         self.burst_ends_s = 0.0
         self.burst_begins = asyncio.Event()
         self.stalls = dice.choice((MANY_SHORT_STALLS, MIXED_STALLS, MIXED_STALLS, FEW_LONG_STALLS))

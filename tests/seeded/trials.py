@@ -158,7 +158,7 @@ class Turns(Trials):
     """Between events, a new pop does not overtake blocked clients of a lone node or of an unsharded database."""
 
     # Far longer than the stalls of one request.
-    SETTLING_S = 0.5
+    SETTLING_S = 0.4
 
     async def pop(self, connection: Connection, key: str, delay_s_max: float, timeout: str) -> Any:
         await asyncio.sleep(self.scene.dice.uniform(0, delay_s_max))
@@ -172,15 +172,23 @@ class Turns(Trials):
         with ExitStack() as stack:
             producer, *workers = (stack.enter_context(scene.any_endpoint().connection()) for _ in range(5))
             latecomers = [stack.enter_context(endpoint.connection()) for endpoint in scene.endpoints()]
-            pops = asyncio.gather(*(self.pop(worker, key, 0.05, "1") for worker in workers))
+            ids = [await worker.call("CLIENT", "ID") for worker in workers]
+            pops = asyncio.gather(*(self.pop(worker, key, 0.05, "2") for worker in workers))
+            await asyncio.sleep(0.12)
+            # A pop does not block while it waits for a slot with held keys.
+            listed = await producer.call("CLIENT", "LIST", "ID", *ids) if self.succeeded(*ids) else ""
+            were_blocked = str(listed).count("flags=b") == len(workers)
             await asyncio.sleep(self.SETTLING_S)
             late_pops = asyncio.gather(*(self.pop(latecomer, key, 0.015, "0.1") for latecomer in latecomers))
             pushed = await producer.call("RPUSH", key, *range(len(workers)))
-            late, replies = await late_pops, await pops
+            late = await late_pops
+            if any(late):
+                await producer.call("RPUSH", key, *(["spare"] * len(workers)))
+            replies = await pops
         keeps_order = not scene.deployment.is_cluster or await scene.deployment.home_slot() is not None
         if not self.succeeded(pushed, *late, *replies) or scene.is_disturbed or scene.disturbances != disturbances:
             return False
-        assert not (any(late) and keeps_order), (
+        assert not (any(late) and were_blocked and keeps_order), (
             f"a pop of {key} has overtaken a blocked client: {late} before {replies}"
         )
         return True

@@ -164,6 +164,7 @@ impl ShardHandle {
         self.core.borrow_mut().peers().set_has_clients(has_clients);
         let mut scheduler = self.background.scheduler.borrow_mut();
         scheduler.has_clients = has_clients;
+        scheduler.crowding = f64::from(self.shard_count) / self.core.shared().processors as f64;
         let clocks = (has_clients && scheduler.active_jobs(now_ns) > 0).then(|| Clocks {
             now_ns,
             ran_ns: self.processor_ns(),

@@ -102,6 +102,8 @@ pub(super) struct Period {
 #[derive(Default)]
 pub(super) struct Scheduler {
     pub(super) has_clients: bool,
+    /// The node's threads per processor.
+    pub(super) crowding: f64,
     /// The common share while there are clients.
     common_share: f64,
     /// By job: when its next slice may begin.
@@ -131,7 +133,9 @@ impl Scheduler {
     fn share(&self, demand: Demand, now_ns: u64) -> f64 {
         let offered =
             if self.has_clients { self.common_share / self.active_jobs(now_ns).max(1) as f64 } else { 1.0 };
-        offered.max(demand.share_min).min(demand.share_max)
+        // Threads that share a processor also share the least share of work that is in no hurry.
+        let sharers = if demand.share_min < Demand::HURRIED.share_min { self.crowding.max(1.0) } else { 1.0 };
+        offered.max(demand.share_min / sharers).min(demand.share_max)
     }
 
     /// How long a job must wait for its next slice.
@@ -194,6 +198,14 @@ mod tests {
         assert_eq!(percent(true, Demand::RELAXED, 0, false), 50);
         assert_eq!(percent(true, Demand::STEADY, 0, true), 3);
         assert_eq!(percent(false, Demand { share_max: 0.25, ..Demand::RELAXED }, 0, false), 25);
+    }
+
+    #[test]
+    fn the_least_shares_of_threads_on_one_processor_do_not_add_up() {
+        let scheduler = Scheduler { has_clients: true, crowding: 2.0, ..Scheduler::default() };
+        let shares =
+            [Demand::STEADY, Demand::HURRIED, Demand::URGENT].map(|demand| scheduler.share(demand, 0));
+        assert_eq!(shares, [0.015, 0.25, 1.0]);
     }
 
     #[test]

@@ -89,6 +89,8 @@ pub(super) struct Shared {
     pub(super) claim_pace: ClaimPace,
     /// The requests and replicated writes of all threads, as of their last ticks.
     pub(super) requests: AtomicU64,
+    /// The processors that the node may use, counted before its threads are pinned.
+    pub(super) processors: usize,
 }
 
 impl Shared {
@@ -129,6 +131,7 @@ impl Cores {
             gathering,
             claim_pace,
             requests,
+            processors: carousel_runtime::affinity::default_shards(),
         }))
     }
 

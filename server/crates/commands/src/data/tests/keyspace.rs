@@ -20,6 +20,7 @@ fn keys_and_dbsize_see_owned_slots_only() {
     assert_eq!(sorted(shard.reply(&[b"KEYS", b"fo?"])), ["foe", "foo"]);
     assert_eq!(sorted(shard.reply(&[b"KEYS", b"none"])), [""; 0]);
     shard.owned = all_but_foo;
+    shard.is_cluster = true;
     assert_eq!(sorted(shard.reply(&[b"KEYS", b"fo?"])), ["foe"]);
     shard.check("DBSIZE => :2\n SET foe v PX 1 => OK");
     shard.wait(2);

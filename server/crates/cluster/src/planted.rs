@@ -111,6 +111,7 @@ pub fn plant(bug: Option<Bug>) {
 
 /// The name of a bug that is planted in all threads.
 #[cfg(feature = "planted")]
+#[allow(clippy::disallowed_methods, reason = "only test builds read the environment")]
 static OF_PROCESS: std::sync::LazyLock<Option<String>> =
     std::sync::LazyLock::new(|| std::env::var("CAROUSEL_PLANTED_BUG").ok());
 
@@ -122,6 +123,7 @@ fn has_name(bug: Bug, name: &str) -> bool {
 
 /// A limit that tests of whole nodes may lower through an environment variable, so that little data reaches it.
 #[inline(always)]
+#[allow(clippy::disallowed_methods, reason = "only test builds read the environment")]
 pub fn planted_limit<T: std::str::FromStr>(variable: &str, usual: T) -> T {
     let text = cfg!(feature = "planted").then(|| std::env::var(variable).ok()).flatten();
     text.and_then(|text| text.parse().ok()).unwrap_or(usual)

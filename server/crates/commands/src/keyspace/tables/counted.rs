@@ -34,10 +34,13 @@ impl Tables {
     /// Numbers of keys of the databases that have any in the slots that count, by database. It reads the tables only of
     /// the slots on which `counts` differs from the last [`Self::count_slots`].
     pub fn keys_by_database(&self, counts: &dyn Fn(SlotId) -> bool) -> Vec<DatabaseKeys> {
+        // Skipping the empty slots pays only if most are empty.
+        let key_counts = match self.keys_total() < self.slots.len() / 2 {
+            true => self.key_counts_of(self.used_slots(), counts),
+            false => self.key_counts_of(self.slots(), counts),
+        };
         let mut found = Vec::new();
-        for (database, Count { keys, volatile }) in
-            self.key_counts_of(self.used_slots(), counts).used_databases()
-        {
+        for (database, Count { keys, volatile }) in key_counts.used_databases() {
             found.push(DatabaseKeys {
                 database,
                 keys: keys as u64,

@@ -3,13 +3,13 @@
 //! The mirror has no memory for two copies. So the old names wait in a temporary file, and each old key leaves a
 //! fingerprint of 16 bytes.
 
-use std::hash::{BuildHasher as _, Hasher as _, RandomState};
+use std::hash::{BuildHasher as _, DefaultHasher, Hash as _, Hasher as _, RandomState};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
 use carousel_commands::{Effect, EffectIter, EffectsBuf, effects_as};
 use carousel_protocol::{Database, SlotId};
-use carousel_store::{EntryRef, KeyHasher};
+use carousel_store::{EntryRef, KeyHasher, SetRef, SortedSetRef, Table, Value};
 
 use crate::data::capture::{Collected, Sink as _};
 
@@ -79,14 +79,72 @@ impl Held {
 
     fn fingerprint(&self, database: Database, entry: EntryRef<'_>, hasher: &KeyHasher) -> u128 {
         let mut hash = self.hash_keys.build_hasher();
-        let mut piece = EffectsBuf::default();
-        effects_as(entry, entry.key(), hasher, PIECE_BYTES, &mut |effect| {
-            piece.push(database, &effect);
-            hash.write(&piece.take());
-        });
-        // Among 100 million keys, 64 bits would collide too often. The hasher's state is wider than its result.
-        let high = hash.finish();
-        hash.write_u8(0);
-        u128::from(high) << 64 | u128::from(hash.finish())
+        let value = entry.value();
+        (database, value.type_of() as u8).hash(&mut hash);
+        if let Some(items) = table_of(value) {
+            // A sum ignores the order of the items, which depends on how the table was filled.
+            let sum = items.iter().map(|item| self.item_fingerprint(item)).fold(0, u128::wrapping_add);
+            (entry.key(), entry.expire_at_ms(), sum).hash(&mut hash);
+        } else {
+            let mut piece = EffectsBuf::default();
+            effects_as(entry, entry.key(), hasher, PIECE_BYTES, &mut |effect| {
+                piece.push(database, &effect);
+                hash.write(&piece.take());
+            });
+        }
+        finish_wide(hash)
+    }
+
+    fn item_fingerprint(&self, item: EntryRef<'_>) -> u128 {
+        let mut hash = self.hash_keys.build_hasher();
+        (item.key(), item.bytes(), item.expire_at_ms()).hash(&mut hash);
+        finish_wide(hash)
+    }
+}
+
+/// The items of a big hash, set or sorted set.
+fn table_of(value: Value<'_>) -> Option<&Table> {
+    match value {
+        Value::Hash(hash) => hash.table(),
+        Value::Set(SetRef::Big(table)) => Some(table),
+        Value::SortedSet(SortedSetRef::Big(set)) => Some(set.members()),
+        _ => None,
+    }
+}
+
+/// Among 100 million keys, 64 bits would collide too often. The hasher's state is wider than its result.
+fn finish_wide(mut hash: DefaultHasher) -> u128 {
+    let high = hash.finish();
+    hash.write_u8(0);
+    u128::from(high) << 64 | u128::from(hash.finish())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_big_collection_is_recognized_in_whatever_order_it_was_filled() {
+        type Add = fn(&mut Table, &KeyHasher, &[u8], u8) -> usize;
+        let types: [Add; 3] = [
+            |table, hasher, name, n| table.set_add(hasher, 0, b"", [&[name, &[n]].concat()[..]].into_iter()),
+            |table, hasher, name, n| table.hash_set(hasher, 0, b"", [(name, &[n][..])].into_iter()),
+            |table, hasher, name, n| table.sorted_set_set(hasher, 0, b"", [(n.into(), name)].into_iter()),
+        ];
+        let hasher = KeyHasher::new(1);
+        let database = Database::new(0).unwrap();
+        let names: Vec<_> = (0..10_000).map(|number| format!("item{number}").into_bytes()).collect();
+        let mut held = Held::new(Path::new("unused"));
+        for add in types {
+            let (mut forwards, mut backwards) = (Table::new(), Table::new());
+            for (first, last) in names.iter().zip(names.iter().rev()) {
+                add(&mut forwards, &hasher, first, 1);
+                add(&mut backwards, &hasher, last, 1);
+            }
+            held.add_value(database, forwards.get(0, b"").unwrap(), &hasher);
+            assert!(held.has_value(database, backwards.get(0, b"").unwrap(), &hasher));
+            add(&mut backwards, &hasher, &names[0], 2);
+            assert!(!held.has_value(database, backwards.get(0, b"").unwrap(), &hasher));
+        }
     }
 }

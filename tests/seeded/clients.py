@@ -16,7 +16,7 @@ from proxy_flushes import Flusher
 from proxy_logs import DEEP, WIDE, Appender, Subscriber
 from proxy_queues import POPS, Queue
 from resp import Connection, Error
-from scene import Scene
+from scene import Scene, StrictConnection
 from scheduler import CHECKER, OUTPUT
 from tellers import READS, TRANSFERS, Branch, Teller
 
@@ -217,7 +217,7 @@ class Reconnects(Workload):
 
     def clients(self) -> Iterator[Task]:
         for host in self.POOL * self.scene.deployment.hosts:
-            yield self.until_stop(self.repeat(partial(self.write, Connection(host, REPLY_LIMIT_S)), 0.001))
+            yield self.until_stop(self.repeat(partial(self.write, StrictConnection(host, REPLY_LIMIT_S)), 0.001))
 
     async def write(self, connection: Connection) -> None:
         keys = [f"early:{next(self.scene.numbers)}" for _ in range(4)]

@@ -161,7 +161,7 @@ def main() -> None:
     parser.add_argument("--only", type=lambda text: set(text.split(",")), default=set())
     parser.add_argument("--plant")
     options = parser.parse_args()
-    known = [*SHAPES, *LEDGERS, *OTHERS, *OPERATIONS, *FAULTS]
+    known = [*SHAPES, *LEDGERS, *OTHERS, *CHEAP, *OPERATIONS, *FAULTS]
     if unknown := options.only.difference(known):
         parser.error(f"unknown names {sorted(unknown)}: choose from {', '.join(known)}")
     # Slow scripts and failing disks cause these refusals too.

@@ -2,10 +2,13 @@
 
 import asyncio
 import random
+from collections.abc import Sequence
 from contextlib import suppress
+from typing import Any
 
 from deployment import Deployment
-from proxy_clients import Endpoint, Round
+from proxy_clients import REPLY_LIMIT_S, Endpoint, Round
+from resp import Command, Connection
 from scheduler import MS, US, elapsed_s
 
 # Between bursts, clients pause so many times as long.
@@ -15,6 +18,21 @@ LULL_PAUSE_S_MAX = 2
 MANY_SHORT_STALLS = (80_000, 10 * US, 3 * MS)
 MIXED_STALLS = (30_000, 10 * US, 40 * MS)
 FEW_LONG_STALLS = (4000, 10 * MS, 160 * MS)
+
+
+class StrictConnection(Connection):
+    """Fails if a request hangs. Its missing reply would otherwise pass for the effect of a fault."""
+
+    async def pipeline(self, commands: Sequence[Command]) -> list[Any]:
+        deadline = elapsed_s() + REPLY_LIMIT_S
+        replies = await super().pipeline(commands)
+        assert elapsed_s() < deadline, f"{self.host} has not answered {commands[:5]} within {REPLY_LIMIT_S} s"
+        return replies
+
+
+class StrictEndpoint(Endpoint):
+    def connection(self) -> Connection:
+        return StrictConnection(self.host, REPLY_LIMIT_S, [("SELECT", self.database)], self.port)
 
 
 class Scene(Round):
@@ -36,7 +54,7 @@ class Scene(Round):
     def endpoints(self, database: int | None = None) -> list[Endpoint]:
         """Three, on different nodes if there are any."""
         number = self.deployment.database if database is None else database
-        return [Endpoint(host, self.deployment.port, number) for host in (3 * self.deployment.hosts)[:3]]
+        return [StrictEndpoint(host, self.deployment.port, number) for host in (3 * self.deployment.hosts)[:3]]
 
     def any_endpoint(self) -> Endpoint:
         return self.dice.choice(self.endpoints())

@@ -1,14 +1,16 @@
 """Runs seeds, each in namespaces of its own, and reports those that fail.
 
 A seed chooses the nodes, their settings, the workloads, the faults and the order of all threads.
-It repeats exactly with the same binaries.
+It repeats exactly with the same binaries, test code and Python.
 """
 
 import argparse
 import os
 import queue
+import re
 import shlex
 import shutil
+import signal
 import subprocess
 import sys
 import tempfile
@@ -22,6 +24,9 @@ from pathlib import Path
 # Real time. The scheduler ends a run that blocks, and a run ends itself after too much simulated time.
 RUN_LIMIT_S = 300
 LOG_LINES = 30
+QUEUED_SEEDS_MAX = 1000
+ONE_SEED = "tests/seeded/one_seed.py"
+PANIC = re.compile(r"thread '.* panicked at .*\n?.*")
 # It waits for a lock of libc, which the scheduler does not know.
 BLOCKING_PROGRAM = """
 import ctypes, threading
@@ -68,25 +73,32 @@ class Search:
             report += f"The run has not ended within {RUN_LIMIT_S} real seconds.\n"
         limit.cancel()
         self.processors.put(processor)
-        return Result(seed, directory, status == 0, report, usage.ru_utime + usage.ru_stime)
+        panics = "".join(panics_in(directory))
+        return Result(seed, directory, status == 0 and not panics, report + panics, usage.ru_utime + usage.ru_stime)
 
     def run(self, seed: int) -> Result | None:
         if time.monotonic() > self.deadline:
             return None
-        program = ["tests/seeded/one_seed.py", *self.arguments]
+        program = [ONE_SEED, *self.arguments]
         result = self.isolated(seed, program)
         if self.options.twice:
             again = self.isolated(seed, program)
-            if summary_of(again) == summary_of(result):
+            if (summary_of(again), again.has_passed) == (summary_of(result), result.has_passed):
                 shutil.rmtree(again.directory)
             else:
                 result.has_passed = False
                 result.report += f"The seed does not replay: see {again.directory}, with {summary_of(again)}\n"
+        # Without a hash, the run has not even begun, or the scheduler has ended it.
+        if not result.has_passed and (self.options.plant or summary_of(result) == "no hash"):
+            self.deadline = 0
         return result
 
     def results(self) -> Iterator[Result]:
+        seeds = self.options.seeds
         with ThreadPoolExecutor(self.options.jobs) as pool:
-            yield from filter(None, pool.map(self.run, self.options.seeds))
+            while seeds and time.monotonic() <= self.deadline:
+                yield from filter(None, pool.map(self.run, seeds[:QUEUED_SEEDS_MAX]))
+                seeds = seeds[QUEUED_SEEDS_MAX:]
 
     def show_failure(self, result: Result) -> None:
         print(f"=== seed {result.seed} has failed")
@@ -94,13 +106,37 @@ class Search:
             print(f"--- end of {log}", *log.read_text(errors="replace").splitlines()[-LOG_LINES:], sep="\n")
         print(f"--- {result.directory / 'report'}\n{result.report}", end="")
         binaries = [f"{name}={value}" for name, value in os.environ.items() if name == "CAROUSEL_BIN_DIR"]
-        print("To replay:", shlex.join([*binaries, "tests/seeded/run", *self.arguments, str(result.seed)]))
+        twice = ["--twice"] if self.options.twice else []
+        print("To replay:", shlex.join([*binaries, "tests/seeded/run", *self.arguments, *twice, str(result.seed)]))
+
+    def check_the_machine(self) -> None:
+        result = self.isolated(0, ["-c", "from asyncio import TaskGroup"])
+        shutil.rmtree(result.directory)
+        if not result.has_passed:
+            sys.exit(f"{result.report}Seeded runs need Python 3.11, and root or unprivileged user namespaces.")
+
+    def check_without_the_bug(self, seed: int) -> None:
+        """Otherwise a broken test would seem to find every planted bug."""
+        self.arguments.remove(f"--plant={self.options.plant}")
+        result = self.isolated(seed, [ONE_SEED, *self.arguments])
+        if not result.has_passed:
+            self.show_failure(result)
+            sys.exit(f"Seed {seed} also fails without {self.options.plant}.")
+        shutil.rmtree(result.directory)
+        print(f"Seed {seed} has found {self.options.plant}, and passes without it.")
 
     def check_the_supervisor(self) -> None:
         result = self.isolated(0, ["-c", BLOCKING_PROGRAM])
         assert not result.has_passed and "thread 'stuck-thread'" in result.report, result.report
         shutil.rmtree(result.directory)
         print(f"As it should: {result.report}", end="")
+
+
+def panics_in(directory: Path) -> Iterator[str]:
+    """The first of each log. The test build survives the panic of a task or thread, where the release build aborts."""
+    for log in sorted(directory.glob("*.log")):
+        if panic := PANIC.search(log.read_text(errors="replace")):
+            yield f"{log.name}: {panic[0]}\n"
 
 
 def summary_of(result: Result) -> str:
@@ -110,7 +146,7 @@ def summary_of(result: Result) -> str:
 
 def seed_range(text: str) -> range:
     first, _, last = text.partition("-")
-    if not (seeds := range(int(first), int(last or first) + 1)):
+    if not (seeds := range(int(first), int(last or first) + 1)) or seeds[-1] >= 2**64:
         raise ValueError(text)
     return seeds
 
@@ -129,6 +165,8 @@ def parse_options() -> argparse.Namespace:
     add("--binaries", type=Path, required=True, help=argparse.SUPPRESS)
     add("--target", type=Path, required=True, help=argparse.SUPPRESS)
     options = parser.parse_args()
+    if options.jobs < 1 or not options.minutes > 0:
+        parser.error("--jobs and --minutes must be positive")
     server = options.binaries / "carousel-server"
     program = server.read_bytes() if server.exists() else b""
     if b"scheduler_point" not in program:
@@ -139,8 +177,11 @@ def parse_options() -> argparse.Namespace:
 
 
 def main() -> None:
+    # Ctrl-C does not wait for the running seeds. They die with this process.
+    signal.signal(signal.SIGINT, signal.SIG_DFL)
     options = parse_options()
     search = Search(options)
+    search.check_the_machine()
     if options.check_supervisor:
         search.check_the_supervisor()
     results = []
@@ -148,9 +189,6 @@ def main() -> None:
         results.append(result)
         if not result.has_passed:
             search.show_failure(result)
-            # Without a hash, the run has not even begun, or the scheduler has ended it.
-            if options.plant or summary_of(result) == "no hash":
-                search.deadline = 0
             continue
         print(result.report if len(options.seeds) == 1 else "", end="")
         print(f"seed {result.seed}: {summary_of(result)}, {result.processor_s:.1f} processor seconds")
@@ -161,10 +199,11 @@ def main() -> None:
     failed = [result for result in results if not result.has_passed]
     total_s = sum(result.processor_s for result in results)
     print(f"{len(results)} seeds in {total_s:.0f} processor seconds. Failed: {[it.seed for it in failed] or 'none'}")
-    if options.plant:
-        is_found = any(summary_of(result) != "no hash" for result in failed)
-        sys.exit(None if is_found else f"No seed has found {options.plant}.")
-    sys.exit(1 if failed else None)
+    if not options.plant:
+        sys.exit(1 if failed or not results else None)
+    if not (finders := [result.seed for result in failed if summary_of(result) != "no hash"]):
+        sys.exit(f"No seed has found {options.plant}.")
+    search.check_without_the_bug(finders[0])
 
 
 if __name__ == "__main__":

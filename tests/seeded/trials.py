@@ -9,7 +9,7 @@ from typing import Any
 from clients import Task, Workload
 from proxy_clients import REPLY_LIMIT_S, Endpoint
 from resp import PORT, Command, Connection, Error, read_reply
-from scene import Scene
+from scene import Scene, StrictEndpoint
 
 
 class Trials(Workload):
@@ -204,7 +204,7 @@ class NodeCommands(Trials):
     async def trial(self) -> bool:
         command = self.scene.dice.choice((["FLUSHDB"], ["FLUSHDB"], ["DBSIZE"], ["KEYS", "*"], ["SCAN", "0"]))
         with ExitStack() as stack:
-            endpoints = [Endpoint(node.ip, PORT, self.DATABASE) for node in self.scene.deployment.nodes]
+            endpoints = [StrictEndpoint(node.ip, PORT, self.DATABASE) for node in self.scene.deployment.nodes]
             connections = [stack.enter_context(endpoint.connection()) for endpoint in endpoints]
             replies = await asyncio.gather(*(connection.call(*command) for connection in connections))
         return self.succeeded(*replies[: len(self.scene.deployment.hosts)])

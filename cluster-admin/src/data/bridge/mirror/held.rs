@@ -80,7 +80,7 @@ impl Held {
     fn fingerprint(&self, database: Database, entry: EntryRef<'_>, hasher: &KeyHasher) -> u128 {
         let mut hash = self.hash_keys.build_hasher();
         let value = entry.value();
-        (database, value.type_of() as u8).hash(&mut hash);
+        (database, value.type_of().name()).hash(&mut hash);
         if let Some(items) = table_of(value) {
             // A sum ignores the order of the items, which depends on how the table was filled.
             let sum = items.iter().map(|item| self.item_fingerprint(item)).fold(0, u128::wrapping_add);

@@ -107,6 +107,24 @@ impl ClusterClient {
         parse(self.repeat(Lane::Primary, &args).await?, "a session id", wire::bytes).map(SessionId)
     }
 
+    /// `CO.OPEN ... NOFLUSH`: as [`Self::co_open`], for a session that outlives a flush with its locks.
+    ///
+    /// While the cluster has a node of 0.3.0 or older, this opens a plain session.
+    pub async fn co_open_no_flush(
+        &self,
+        key: impl AsRef<[u8]>,
+        ttl: Duration,
+    ) -> Result<SessionId, ClientError> {
+        let args = Args::new("CO.OPEN", key.as_ref()).number(ttl.as_millis()).arg("NOFLUSH");
+        match self.repeat(Lane::Primary, &args).await {
+            Err(ClientError::Refused { text, .. }) if lacks_no_flush(&text) => {
+                tracing::debug!(text, "opening a session that a flush ends");
+                self.co_open(key, ttl).await
+            }
+            answer => parse(answer?, "a session id", wire::bytes).map(SessionId),
+        }
+    }
+
     /// `CO.PING`: restarts the session's ttl and returns it. The server may forget the requests up to `ack`.
     pub async fn co_ping(
         &self,
@@ -241,6 +259,12 @@ impl ClusterClient {
     pub(super) async fn repeat(&self, lane: Lane, args: &Args) -> Result<(Address, Reply), ClientError> {
         self.run_repeatable(Intent::Read, lane, key_slot(&args.0[1]), &args.slices()).await
     }
+}
+
+/// Whether an error of `CO.OPEN` comes from a node without `NOFLUSH`, or from one that waits for such a node's upgrade.
+fn lacks_no_flush(error: &str) -> bool {
+    error.starts_with("ERR wrong number of arguments")
+        || error.starts_with("ERR") && error.contains("NOFLUSH")
 }
 
 pub(super) fn exec_args(key: &[u8], once: Option<Once<'_>>, clauses: Args) -> Args {

@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::entry::SessionId;
 use super::error::{Error, RETRY_PAUSE, through_outages};
+use super::session::SessionOptions;
 use crate::request_numbers::{RequestNumber, RequestNumbers, WINDOW};
 use crate::{ClientError, ClusterClient};
 
@@ -45,6 +46,7 @@ pub(super) struct Keeper {
     pub(super) runtime: Handle,
     ttl: Duration,
     margin: Duration,
+    outlives_flush: bool,
     slots: Mutex<Slots>,
     /// Per slot, when the last answered heartbeat was sent.
     renewals: watch::Sender<HashMap<SlotId, Moment>>,
@@ -89,12 +91,14 @@ impl Moment {
 }
 
 impl Keeper {
-    pub(super) fn new(client: ClusterClient, ttl: Duration, margin: Duration) -> Arc<Self> {
+    pub(super) fn new(client: ClusterClient, options: SessionOptions) -> Arc<Self> {
+        let SessionOptions { ttl, margin, outlives_flush } = options;
         Arc::new(Self {
             client,
             runtime: Handle::current(),
             ttl,
             margin,
+            outlives_flush,
             slots: Mutex::default(),
             renewals: watch::Sender::default(),
             has_ended: watch::Sender::new(false),
@@ -189,9 +193,13 @@ impl Keeper {
         let cell = self.slots().entry(key_slot(key)).or_default().clone();
         let open = || async {
             let sent = Moment::now();
+            let id = match self.outlives_flush {
+                true => self.client.co_open_no_flush(key, self.ttl).await?,
+                false => self.client.co_open(key, self.ttl).await?,
+            };
             let slot = Arc::new(SlotSession {
                 key: key.to_vec(),
-                id: self.client.co_open(key, self.ttl).await?,
+                id,
                 numbers: RequestNumbers::new(),
                 acknowledged: AtomicU64::new(0),
                 was_used: AtomicBool::new(true),

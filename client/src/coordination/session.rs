@@ -11,12 +11,13 @@ use super::error::Error;
 use super::keeper::{Keeper, SessionState};
 use crate::ClusterClient;
 
-/// The timing of a [`Session`].
+/// The timing of a [`Session`], and whether it outlives a flush.
 #[derive(Clone, Copy, Debug)]
 #[must_use]
 pub struct SessionOptions {
-    ttl: Duration,
-    margin: Duration,
+    pub(super) ttl: Duration,
+    pub(super) margin: Duration,
+    pub(super) outlives_flush: bool,
 }
 
 impl SessionOptions {
@@ -24,13 +25,21 @@ impl SessionOptions {
     ///
     /// A short ttl frees a dead process's locks sooner. A long one keeps the session live through longer outages.
     pub fn ttl(ttl: Duration) -> Self {
-        Self { ttl, margin: ttl / 10 }
+        Self { ttl, margin: ttl / 10, outlives_flush: false }
     }
 
     /// The session is in doubt this long before the server could end it, which is the time that the owner has to
     /// stop. The default is a tenth of the ttl, and the most is half of it.
     pub fn margin(self, margin: Duration) -> Self {
         Self { margin: margin.min(self.ttl / 2), ..self }
+    }
+
+    /// The session and its locks outlive `FLUSHDB`, `FLUSHALL` and `SWAPDB`, so clearing a cache does not give a lock a second
+    /// holder. A flush still deletes its ephemeral keys, and the session's state does not show that.
+    ///
+    /// This has no effect in slots that the session first uses while the cluster has a node of 0.3.0 or older.
+    pub fn no_flush(self) -> Self {
+        Self { outlives_flush: true, ..self }
     }
 }
 
@@ -83,9 +92,9 @@ impl Session {
         Self::with_options(client, SessionOptions::default())
     }
 
-    /// As [`Self::new`], with another ttl or margin.
+    /// As [`Self::new`], with other options.
     pub fn with_options(client: &ClusterClient, options: SessionOptions) -> Self {
-        Self { owner: Arc::new(Owner(Keeper::new(client.clone(), options.ttl, options.margin))) }
+        Self { owner: Arc::new(Owner(Keeper::new(client.clone(), options))) }
     }
 
     /// The client that the session uses.

@@ -20,6 +20,8 @@ pub enum Code {
     MaxClients,
     UnknownCommand,
     UnknownSubcommand,
+    /// The command has no such option.
+    Syntax,
     ClusterDisabled,
     NoCluster,
     /// Some member runs a version without the feature.
@@ -49,6 +51,7 @@ impl Code {
             // Only the start counts for these: a node may quote the reply of another server.
             _ if reply.to_lowercase().starts_with("err unknown command") => Self::UnknownCommand,
             _ if reply.starts_with("ERR unknown subcommand") => Self::UnknownSubcommand,
+            _ if reply.starts_with("ERR syntax error") => Self::Syntax,
             _ if reply.contains("max number of clients") => Self::MaxClients,
             _ if reply.contains("cluster support disabled") => Self::ClusterDisabled,
             _ if reply.contains("peer protocol") => Self::NeedsUpgrade,

@@ -15,7 +15,7 @@ use crate::resp::number::parse_i64;
 pub const GROUP: &str = "coordination";
 
 pub(super) const ROWS: &[CommandSpec] = &[
-    command(CommandId::CoOpen, "CO.OPEN", Exactly(3), Keys::FIRST, Place::Key, GROWING)
+    command(CommandId::CoOpen, "CO.OPEN", AtLeast(3), Keys::FIRST, Place::Key, GROWING)
         .access(&[Look])
         .tips(&[NondeterministicOutput])
         .docs("0.1.0", "Opens a session in the key's slot."),

@@ -130,7 +130,7 @@ impl Destination {
         Ok(info_field(&info, "run_id").filter(|_| self.is_lone()).map(String::from))
     }
 
-    /// Deletes all keys.
+    /// Deletes all keys, except the locks of sessions that outlive a flush.
     ///
     /// # Errors
     /// A node refuses, or stays unreachable.

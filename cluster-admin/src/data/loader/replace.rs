@@ -100,13 +100,25 @@ impl Destination {
         Ok(())
     }
 
+    /// Deletes all keys and ends all sessions, also those that outlive a plain flush.
+    ///
+    /// # Errors
+    /// A node refuses, or stays unreachable.
+    pub async fn flush_with_sessions(&self) -> Result<()> {
+        match self.on_each_primary(&[b"FLUSHALL", b"ENDSESSIONS"]).await {
+            // While a node lacks the option, no session outlives a flush.
+            Err(error) if Code::behind(&error) == Code::Syntax => self.flush().await,
+            result => result.map(drop),
+        }
+    }
+
     /// Deletes all keys and function libraries. `announce` first gets a line that says how many.
     ///
     /// # Errors
     /// A node refuses, or stays unreachable.
     pub async fn clear(&self, announce: impl FnOnce(&str)) -> Result<()> {
         announce(&format!("deleting the target's {} (--replace)", self.holdings().await?));
-        self.flush().await?;
+        self.flush_with_sessions().await?;
         match self.call(&[b"FUNCTION", b"FLUSH"]).await? {
             Reply::Error(text) => bail!("the target refuses FUNCTION FLUSH: {text}"),
             _ => Ok(()),

@@ -183,7 +183,7 @@ async fn restore(target: &Target, args: &RestoreArgs, directory: &Path, started:
             destination.clear(|line| format.progress(line)).await.context("cannot empty the target")?;
         } else if args.replace
             // A target without keys may still have sessions. It may also have FLUSHALL disabled.
-            && let Err(error) = destination.flush().await
+            && let Err(error) = destination.flush_with_sessions().await
             && Code::behind(&error) != Code::UnknownCommand
         {
             return Err(error.context("cannot end the target's sessions"));

@@ -82,6 +82,15 @@ impl ShardConfig {
         supported.map_err(|error| Refusal::Answer(format!("ERR {error}")))
     }
 
+    /// Checks that all members know the options of a `CO.OPEN` with so many arguments. It must not be relayed otherwise,
+    /// because an older node drops the link on which it arrives.
+    ///
+    /// # Errors
+    /// Some member may run an older build.
+    pub fn admit_session_options(&self, argument_count: usize) -> Result<(), Refusal> {
+        if argument_count > 3 { self.require(Feature::NoFlush) } else { Ok(()) }
+    }
+
     #[inline]
     pub(crate) fn is_member(&self) -> bool {
         matches!(self.standing, Membership::Member { .. })

@@ -158,6 +158,9 @@ impl Shard {
         self.admit_keys(request.spec, (request.slot, request.database), request.argv)?;
         if request.spec.id.is_coordination() {
             self.config.require(Feature::Coordination)?;
+            if request.spec.id == CommandId::CoOpen {
+                self.config.admit_session_options(request.argv.len())?;
+            }
         }
 
         let taken = if write { self.make_way_for_write(now, request, 1, &room)? } else { 0 };

@@ -75,6 +75,8 @@ pub enum Feature {
     Rewinds,
     /// Reports of free memory and disk space, before a change of mode.
     FreeSpace,
+    /// Sessions that outlive a flush.
+    NoFlush,
 }
 
 impl Feature {
@@ -101,7 +103,7 @@ impl Feature {
             | Self::Memory
             | Self::SearchOptions => 6,
             Self::KeyCounts | Self::Outcomes | Self::Pacing | Self::Relocation | Self::DatabaseRules => 7,
-            Self::Rewinds | Self::FreeSpace => 8,
+            Self::Rewinds | Self::FreeSpace | Self::NoFlush => 8,
         }
     }
 
@@ -130,6 +132,7 @@ impl Feature {
             Self::DatabaseRules => "The ACL rules db= and resetdbs",
             Self::Rewinds => "Rewinds of diverged copies",
             Self::FreeSpace => "Reports of free space",
+            Self::NoFlush => "Sessions with NOFLUSH",
             Self::Lanes => "Shared connections",
             Self::Timelines => "Timelines",
             Self::Memory => "Eviction budgets",

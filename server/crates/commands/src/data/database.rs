@@ -6,7 +6,7 @@ use carousel_protocol::{Database, SlotId};
 use carousel_store as store;
 use carousel_store::{EntryRef, ScanPosition};
 
-use super::coordination::{reset_for_flush, reset_for_swap};
+use super::coordination::{Spared, reset_for_flush, reset_for_swap};
 use super::exec::{Exec, Outcome, database_number, integer};
 use crate::error::CommandError;
 use crate::glob::{Case, glob_match};
@@ -93,11 +93,11 @@ pub fn is_flush(spec: &CommandSpec) -> bool {
     matches!(spec.id, CommandId::FlushAll | CommandId::FlushDb)
 }
 
-/// `FLUSHALL [ASYNC | SYNC]`: all databases; `FLUSHDB [ASYNC | SYNC]`: the selected one.
+/// `FLUSHALL [ASYNC | SYNC | ENDSESSIONS]`: all databases; `FLUSHDB`, with the same options: the selected one.
 pub(super) fn flush(spec: &'static CommandSpec, exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
-    let is_known =
-        |option: &[u8]| option.eq_ignore_ascii_case(b"ASYNC") || option.eq_ignore_ascii_case(b"SYNC");
-    if argv.len() > 2 || (argv.len() == 2 && !is_known(argv.get(1))) {
+    let has = |option: &[u8]| argv.len() == 2 && argv.get(1).eq_ignore_ascii_case(option);
+    let ends_sessions = has(b"ENDSESSIONS");
+    if !(argv.len() == 1 || has(b"ASYNC") || has(b"SYNC") || ends_sessions) {
         return Err(CommandError::Syntax);
     }
     let selected = exec.database;
@@ -109,17 +109,33 @@ pub(super) fn flush(spec: &'static CommandSpec, exec: &mut Exec<'_>, argv: Argv<
         if spec.id == CommandId::FlushAll { owned_slots(exec).collect() } else { slots_of_database(exec) };
     let databases_of = |&slot| exec.tables.tables_of(slot).map(move |(database, _)| (slot, database));
     let flushed: Vec<_> = slots.iter().flat_map(databases_of).filter(|at| is_flushed(at.1)).collect();
-    exec.room.reserve(flushed.len() * CLEAR_BYTES)?;
-    if exec.tables.has_coordination() {
-        slots.iter().for_each(|slot| reset_for_flush(exec, *slot, &is_flushed));
-    }
+    let (spared, spared_bytes) =
+        find_spared(exec, slots.into_iter(), &|database| is_flushed(database) && !ends_sessions);
+    exec.room.reserve(flushed.len() * CLEAR_BYTES + spared_bytes)?;
+    spared.iter().for_each(|spared| reset_for_flush(exec, spared, &is_flushed));
     store::expect_dropped(flushed.len());
     exec.effects.expect(flushed.len());
     for (slot, database) in flushed {
         exec.tables.clear(slot, database, exec.effects);
     }
+    spared.iter().for_each(|spared| spared.restore(exec));
     exec.reply.ok();
     Ok(())
+}
+
+/// What is spared in each of the slots that has coordination state, and the log space that this needs.
+fn find_spared(
+    exec: &Exec<'_>,
+    slots: impl Iterator<Item = SlotId>,
+    is_affected: &dyn Fn(Database) -> bool,
+) -> (Vec<Spared>, usize) {
+    let tables = &*exec.tables;
+    let spared: Vec<_> = slots
+        .filter(|slot| tables.has_coordination() && !tables.table(*slot, Database::RESERVED).is_empty())
+        .map(|slot| Spared::of(tables, slot, is_affected))
+        .collect();
+    let bytes = spared.iter().map(|spared| spared.log_bytes(tables)).sum();
+    (spared, bytes)
 }
 
 /// `SWAPDB database database`
@@ -133,12 +149,16 @@ pub(super) fn swapdb(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     let [first, second] = numbers;
     let databases = [exec.database_of(argv.get(first?))?, exec.database_of(argv.get(second?))?];
     if databases[0] != databases[1] {
+        let (spared, spared_bytes) =
+            find_spared(exec, exec.tables.slots(), &|database| databases.contains(&database));
+        if spared_bytes > 0 {
+            exec.room.reserve(spared_bytes)?;
+        }
+        spared.iter().for_each(|spared| reset_for_swap(exec, spared, databases));
         for slot in exec.tables.slots() {
-            if exec.tables.has_coordination() {
-                reset_for_swap(exec, slot, databases);
-            }
             exec.tables.swap(slot, databases, exec.now.unix_ms, exec.effects);
         }
+        spared.iter().for_each(|spared| spared.restore_after_swap(exec, databases));
     }
     exec.reply.ok();
     Ok(())

@@ -53,13 +53,20 @@ impl Writer<'_> {
         let version = self.revision();
         let created = before.map_or(version, |before| before.created);
         self.store(&self.name(TRACKED, key), &Tracked { version, created, owner, is_lock });
-        if before.is_none() && has_hash_tag(key) {
-            let pairs = ItemsBuf::from_iter([&encode_score(0.0)[..], key]);
-            self.change(Effect::Score { key: &self.name(INDEX, b""), pairs: pairs.items() });
+        if before.is_none() {
+            self.add_to_index(key);
         }
         self.change_owner(key, before.and_then(|before| before.owner), owner);
         self.append_event(key, false);
         version
+    }
+
+    /// Lets prefix reads find a tracked key.
+    pub(super) fn add_to_index(&mut self, key: &[u8]) {
+        if has_hash_tag(key) {
+            let pairs = ItemsBuf::from_iter([&encode_score(0.0)[..], key]);
+            self.change(Effect::Score { key: &self.name(INDEX, b""), pairs: pairs.items() });
+        }
     }
 
     /// Forgets a key that has been deleted, with an event.

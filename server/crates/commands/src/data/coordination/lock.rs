@@ -4,6 +4,8 @@
 //! place in line. Its member is the text `<session> <request number> <mode>`, with a space and the label if it has one.
 //! The holders are always the front of the queue, so a grant is not stored: it follows from the entries before it.
 
+use std::collections::BTreeSet;
+
 use carousel_protocol::Database;
 use carousel_protocol::command_table::{CommandId, CommandSpec, Flags};
 use carousel_protocol::resp::{Argv, ReplyWriter};
@@ -75,7 +77,7 @@ impl<'a> Entry<'a> {
 /// A session's own record of one of its entries.
 #[derive(Serialize, Deserialize)]
 pub(super) struct OwnEntry {
-    token: u64,
+    pub(super) token: u64,
     pub(super) key: Vec<u8>,
 }
 
@@ -117,6 +119,38 @@ impl<'a> Queue<'a> {
         let rank = self.0.partition_point_by_score(|score| (score as u64) < token);
         let (score, member) = self.0.iter_from(rank).next()?;
         (score as u64 == token).then(|| (rank, member.as_bytes().to_vec()))
+    }
+}
+
+/// Some entries of a queue, to be written again without the others.
+pub(super) struct Remainder {
+    /// Their scores and members.
+    pub(super) pairs: ItemsBuf,
+    /// The size of `pairs` in a record, at most.
+    pub(super) bytes: usize,
+    /// Whether the holders may differ from those of the complete queue.
+    pub(super) has_other_holders: bool,
+}
+
+impl Remainder {
+    /// The entries with these tokens. `None` if the lock has none of them.
+    pub(super) fn of(reader: Reader<'_>, key: &[u8], tokens: &BTreeSet<u64>) -> Option<Self> {
+        /// A score, and two lengths.
+        const PAIR_BYTES: usize = 16;
+        let queue = Queue::of(reader, key)?;
+        // Behind shared holders, the first waiter keeps later shared entries from holding.
+        let deciding = queue.holders() + usize::from(queue.modes().next() == Some(Mode::Shared));
+        let mut kept = Self { pairs: ItemsBuf::new(), bytes: 0, has_other_holders: false };
+        for (rank, (score, member)) in queue.0.iter_from(0).enumerate() {
+            if tokens.contains(&(score as u64)) {
+                kept.pairs.push(&encode_score(score));
+                kept.pairs.push(member.as_bytes());
+                kept.bytes += PAIR_BYTES + member.as_bytes().len();
+            } else if rank < deciding {
+                kept.has_other_holders = true;
+            }
+        }
+        (!kept.pairs.is_empty()).then_some(kept)
     }
 }
 

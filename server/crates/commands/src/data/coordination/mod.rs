@@ -18,6 +18,7 @@ mod planted;
 pub(crate) mod relocation;
 mod reset;
 mod session;
+mod spared;
 mod state;
 mod wait;
 mod watch;
@@ -35,6 +36,7 @@ pub use planted::{Forgotten, forget_planted};
 pub use reset::{loss_epoch_of, reset_after_loss};
 pub(super) use reset::{reset_for_flush, reset_for_swap};
 pub use session::{end_session, sessions_of, store_time_left, time_left_ms};
+pub(super) use spared::Spared;
 pub use wait::{CoordinationWait, reply_still_waiting};
 pub(super) use wait::{block_ms, is_waiting_reply};
 

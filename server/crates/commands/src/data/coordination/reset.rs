@@ -1,11 +1,12 @@
 //! Resets of a slot's coordination state, when its keys change in a way that no event describes.
 //!
 //! A reset ends sessions and empties the history, so holders get `NOSESSION` and watchers get `COMPACTED`. The revision
-//! stays, so versions and tokens still grow.
+//! stays, so versions and tokens still grow. A flush or swap leaves out what is [`Spared`].
 
 use carousel_protocol::{Database, SlotId};
 
 use super::session::sessions_of;
+use super::spared::Spared;
 use super::state::{HEAD, HISTORY, Head, Reader, Writer};
 use crate::Now;
 use crate::data::exec::Exec;
@@ -27,7 +28,7 @@ pub fn reset_after_loss(
     loss_epoch: u64,
 ) {
     let mut state = Writer { tables, effects, now, slot, database: Database::MAIN };
-    end_sessions(&mut state, &|_| true);
+    end_sessions(&mut state);
     let head = Head { loss_epoch, ..head_after_reset(&mut state) };
     empty_history(&mut state, head);
 }
@@ -35,38 +36,45 @@ pub fn reset_after_loss(
 /// The slot's keys in the flushed databases are about to be removed.
 pub(in crate::data) fn reset_for_flush(
     exec: &mut Exec<'_>,
-    slot: SlotId,
+    spared: &Spared,
     is_flushed: &dyn Fn(Database) -> bool,
 ) {
-    forget(&mut Writer { slot, ..Writer::of(exec) }, is_flushed);
+    forget(&mut Writer { slot: spared.slot, ..Writer::of(exec) }, is_flushed, spared);
 }
 
 /// The slot's keys in these databases are about to change places.
-pub(in crate::data) fn reset_for_swap(exec: &mut Exec<'_>, slot: SlotId, databases: [Database; 2]) {
-    let (mut state, is_swapped) =
-        (Writer { slot, ..Writer::of(exec) }, |database| databases.contains(&database));
-    end_sessions(&mut state, &is_swapped);
-    forget(&mut state, &is_swapped);
+pub(in crate::data) fn reset_for_swap(exec: &mut Exec<'_>, spared: &Spared, databases: [Database; 2]) {
+    let mut state = Writer { slot: spared.slot, ..Writer::of(exec) };
+    let is_swapped = |database| databases.contains(&database);
+    // Ephemeral keys must not reach the other database, where no session would remove them.
+    for (id, _) in sessions_of(state.tables, state.slot).into_iter().filter(|(id, _)| is_swapped(id.database))
+    {
+        state.database = id.database;
+        match spared.has_session(id) {
+            true => state.remove_ephemeral_keys(id.revision),
+            false => state.end_session(id.revision),
+        }
+    }
+    spared.remove_queues(&mut state);
+    forget(&mut state, &is_swapped, spared);
 }
 
-fn end_sessions(state: &mut Writer<'_>, is_affected: &dyn Fn(Database) -> bool) {
-    for (id, _) in
-        sessions_of(state.tables, state.slot).into_iter().filter(|(id, _)| is_affected(id.database))
-    {
+fn end_sessions(state: &mut Writer<'_>) {
+    for (id, _) in sessions_of(state.tables, state.slot) {
         state.database = id.database;
         state.end_session(id.revision);
     }
 }
 
-/// Removes all state of some databases, without touching their keys.
-fn forget(state: &mut Writer<'_>, is_affected: &dyn Fn(Database) -> bool) {
+/// Removes all state of some databases that is not spared, without touching their keys.
+fn forget(state: &mut Writer<'_>, is_affected: &dyn Fn(Database) -> bool, spared: &Spared) {
     let table = state.tables.table(state.slot, Database::RESERVED);
     let has_transactions = state.tables.has_held_keys(state.slot);
     // `None` for the head and the history.
     let is_hit = |name: &[u8]| {
         let database = Database::new(u16::from_be_bytes(*name.get(1..)?.first_chunk()?))?;
         let is_of_transaction = has_transactions && parse_reserved_copy(name).is_some();
-        Some(is_affected(database) && !is_of_transaction)
+        Some(is_affected(database) && !is_of_transaction && !spared.has_item(name))
     };
     let is_kept = |name: &[u8]| is_hit(name) == Some(false) || transaction_items::ALL.contains(&name);
     let has_others = table.iter().any(|entry| is_kept(entry.key()));

@@ -6,7 +6,7 @@ use carousel_store::{HashRef, SetRef};
 use serde::{Deserialize, Serialize};
 
 use super::state::{
-    EPHEMERAL_KEYS, LOCK_ENTRIES, REPLIES, Reader, SESSION, TIME_LEFT, Tracked, Writer, reserve,
+    EPHEMERAL_KEYS, LOCK_ENTRIES, NO_FLUSH, REPLIES, Reader, SESSION, TIME_LEFT, Tracked, Writer, reserve,
 };
 use super::{Options, lock, number_from};
 use crate::Now;
@@ -177,6 +177,10 @@ impl<'a> Reader<'a> {
         self.structure(&self.name(SESSION, &id.to_be_bytes()))
     }
 
+    pub(super) fn outlives_flush(self, id: u64) -> bool {
+        self.structure(&self.name(NO_FLUSH, &id.to_be_bytes())).unwrap_or(false)
+    }
+
     fn time_left_ms(self, id: u64) -> Option<u32> {
         self.structure(&self.name(TIME_LEFT, &id.to_be_bytes()))
     }
@@ -218,9 +222,7 @@ impl Writer<'_> {
         self.tables.coordination.timers.push((id, change));
     }
 
-    /// Removes a session with its ephemeral keys, lock entries and replies.
-    pub(super) fn end_session(&mut self, id: u64) {
-        self.revision();
+    pub(super) fn remove_ephemeral_keys(&mut self, id: u64) {
         for key in self.read().ephemeral_keys(id) {
             let Some(tracked) = self.read().tracked(&key) else { continue };
             let Self { ref mut tables, ref mut effects, now, slot, database } = *self;
@@ -230,24 +232,34 @@ impl Writer<'_> {
             });
             self.untrack(&key, Tracked { owner: None, ..tracked });
         }
+    }
+
+    /// Removes a session with its ephemeral keys, lock entries and replies.
+    pub(super) fn end_session(&mut self, id: u64) {
+        self.revision();
+        self.remove_ephemeral_keys(id);
         for (number, entry) in lock::entries_of(self.read(), id) {
             lock::leave_queue(self, id, number, &entry);
         }
-        for kind in [SESSION, TIME_LEFT, EPHEMERAL_KEYS, LOCK_ENTRIES, REPLIES] {
+        for kind in [SESSION, NO_FLUSH, TIME_LEFT, EPHEMERAL_KEYS, LOCK_ENTRIES, REPLIES] {
             self.remove(&self.name(kind, &id.to_be_bytes()));
         }
         self.change_timer(id, TimerChange::Cancel);
     }
 }
 
-/// `CO.OPEN key ttl-ms`
+/// `CO.OPEN key ttl-ms [NOFLUSH]`
 pub(super) fn open(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+    let [no_flush] = Options::parse(argv.skip(3), ["NOFLUSH"])?.values;
     let ttl_ms = u32::try_from(integer(argv.get(2))?).ok().filter(|ms| SESSION_TTL_MS.contains(ms));
     let ttl_ms = ttl_ms.ok_or(CommandError::Argument("the ttl must be from 1000 to 600000 milliseconds"))?;
     reserve(exec, [])?;
     let mut state = Writer::of(exec);
     let id = state.unique_revision();
     state.store_session(id, &Session { ttl_ms, acknowledged: 0, reply_bytes: 0, finished_locks: Vec::new() });
+    if no_flush.is_some() {
+        state.store(&state.name(NO_FLUSH, &id.to_be_bytes()), &true);
+    }
     state.change_timer(id, TimerChange::Restart(ttl_ms));
     exec.reply.bulk(text_of(exec.slot, id).as_bytes());
     Ok(())

@@ -11,6 +11,7 @@
 //! | `k` | a key | string | [`Tracked`] |
 //! | `i` | a database | sorted set | the tracked keys that have a hash tag, all with score 0, for prefix reads |
 //! | `s` | a session | string | `Session` |
+//! | `f` | a session | string | `true`, only if it was opened with `NOFLUSH` |
 //! | `q` | a session | string | the milliseconds that it has left, only if it has not been heard since its timer was restarted |
 //! | `e` | a session | set | the names of its ephemeral keys |
 //! | `l` | a session | hash | request number (8 bytes, big-endian) to `OwnEntry` |
@@ -35,6 +36,7 @@ pub(super) const HEAD: &[u8] = b"r";
 pub(super) const HISTORY: &[u8] = b"h";
 pub(super) const INDEX: u8 = b'i';
 pub(super) const SESSION: u8 = b's';
+pub(super) const NO_FLUSH: u8 = b'f';
 pub(super) const TIME_LEFT: u8 = b'q';
 pub(super) const EPHEMERAL_KEYS: u8 = b'e';
 pub(super) const LOCK_ENTRIES: u8 = b'l';

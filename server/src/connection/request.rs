@@ -118,6 +118,9 @@ impl Connection {
         if let Plan::Reject(rejection) = plan {
             return self.reject(rejection, spec, argv);
         }
+        if spec.id == CommandId::CoOpen {
+            self.handle.core.borrow().config.admit_session_options(argv.len())?;
+        }
         if self.session.is_resp2_subscriber()
             && let Some(text) = carousel_admin::pubsub::refusal(spec, argv)
         {

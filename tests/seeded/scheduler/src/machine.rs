@@ -29,6 +29,8 @@ pub fn open_simulated(baton: &mut Baton, path: &CStr) -> Option<c_int> {
             format!("{}-{}\n", { baton.thread().host }, baton.host().booted_ns).into()
         }
         "/proc/meminfo" => b"MemTotal: 16777216 kB\nMemAvailable: 8388608 kB\n".into(),
+        // A node that has restarted itself reads its settings there.
+        "/proc/self/fd/0" => return None,
         path if path.starts_with("/proc/") || path.starts_with("/sys/") => return Some(fail(libc::ENOENT)),
         _ => return None,
     };

@@ -1,0 +1,175 @@
+// Sends requests to the right node on the package's own connections, with timeouts and retries.
+
+import { setTimeout as sleep } from "node:timers/promises";
+
+import { ClosedError, codeOf, isOutage, messageOf, NotCarouselError, SessionEndedError, UnavailableError } from "./errors.js";
+import type { Address, Connection, Topology } from "./topology.js";
+import { Semaphore, unlessAborted, within } from "./waiting.js";
+import { type Command, encode, type Key, slotOf } from "./wire.js";
+
+export const REQUEST_TIMEOUT_MS = 3000;
+export const RETRY_PAUSE_MS = 100;
+/** A blocked request is repeated this often. Otherwise a hung node would look like a lock that is still taken. */
+const BLOCK_MS = 2000;
+/** Per node, not counting the connections of blocked requests. */
+const CONNECTIONS_MAX = 8;
+const REDIRECTIONS_MAX = 5;
+
+/** A command that is safe to repeat. Its first argument is the key that routes it. */
+export class Request {
+    readonly command: Key[];
+    readonly blocks: boolean;
+    /** The attempts that were sent and not clearly refused. Each of them may have taken effect. */
+    attemptsInDoubt = 0;
+
+    constructor(command: Command, { blocks = false } = {}) {
+        this.command = (blocks ? [...command, "BLOCK", BLOCK_MS] : command).map(encode);
+        this.blocks = blocks;
+    }
+}
+
+export interface Limits {
+    /** No attempt starts after this value of `performance.now()`. */
+    deadline?: number;
+    signal?: AbortSignal;
+}
+
+/** The connections to one node. Each carries one request at a time. */
+class Pool {
+    readonly #connect: () => Connection;
+    readonly #timeoutMs: number;
+    readonly #idle: Connection[] = [];
+    readonly #limit = new Semaphore(CONNECTIONS_MAX);
+    #isClosed = false;
+
+    constructor(connect: () => Connection, timeoutMs: number) {
+        this.#connect = connect;
+        this.#timeoutMs = timeoutMs;
+    }
+
+    async send(request: Request, isAsking: boolean): Promise<unknown> {
+        if (request.blocks) return this.#exchange(request, isAsking);
+        await this.#limit.acquire();
+        return this.#exchange(request, isAsking).finally(() => this.#limit.release());
+    }
+
+    close(): void {
+        this.#isClosed = true;
+        for (const connection of this.#idle.splice(0)) connection.close();
+    }
+
+    async #exchange(request: Request, isAsking: boolean): Promise<unknown> {
+        if (this.#isClosed) throw new Error("the node has failed another request");
+        const idle = this.#idle.pop();
+        const connection = idle ?? this.#connect();
+        let wasSent = false;
+        let isReusable = true;
+        try {
+            if (!idle) await within(this.#timeoutMs, connection.open());
+            if (isAsking) await within(this.#timeoutMs, connection.call(["ASKING"]));
+            wasSent = true;
+            return await within(this.#timeoutMs + (request.blocks ? BLOCK_MS : 0), connection.call(request.command));
+        } catch (error) {
+            if (wasSent && isOutage(error)) request.attemptsInDoubt++;
+            isReusable = wasSent && !isOutage(error);
+            throw error;
+        } finally {
+            if (isReusable && !this.#isClosed && this.#idle.length < CONNECTIONS_MAX) this.#idle.push(connection);
+            else connection.close();
+        }
+    }
+}
+
+export class Transport {
+    readonly #topology: Topology;
+    readonly #timeoutMs: number;
+    readonly #pools = new Map<Address, Pool>();
+    /** What redirections have taught. The other slots go to the default node. */
+    readonly #routes = new Map<number, Address>();
+    #default?: Promise<Address>;
+    #failed?: Address;
+    #isClosed = false;
+
+    constructor(topology: Topology, timeoutMs: number) {
+        this.#topology = topology;
+        this.#timeoutMs = timeoutMs;
+    }
+
+    /** Repeats the request through outages. */
+    async call<T>(request: Request, { deadline = Infinity, signal }: Limits = {}): Promise<T> {
+        let cause: unknown = new Error("timed out");
+        while (performance.now() < deadline) {
+            signal?.throwIfAborted();
+            try {
+                return (await unlessAborted(signal, this.attempt(request))) as T;
+            } catch (error) {
+                signal?.throwIfAborted();
+                // Above `maxmemory`, a node refuses even the repeat of a request that it has accepted.
+                const isRepeat = request.blocks || request.attemptsInDoubt > 0;
+                if (!(isOutage(error) || (isRepeat && codeOf(error) === "OOM"))) throw error;
+                cause = error;
+            }
+            await sleep(RETRY_PAUSE_MS);
+        }
+        throw new UnavailableError(`no node served the request in time: ${messageOf(cause)}`, { cause });
+    }
+
+    /** Sends the request once, and follows its redirections. */
+    async attempt(request: Request): Promise<unknown> {
+        const slot = slotOf(request.command[1]);
+        let address = this.#routes.get(slot) ?? (await this.#defaultNode());
+        let isAsking = false;
+        for (let redirections = 0; redirections < REDIRECTIONS_MAX; redirections++) {
+            try {
+                return await this.#send(address, request, isAsking);
+            } catch (cause) {
+                const [code, , target] = messageOf(cause).split(" ");
+                if (code === "NOSESSION") throw new SessionEndedError("the session has ended", { cause });
+                if (/^ERR unknown command .CO\./i.test(messageOf(cause))) {
+                    throw new NotCarouselError("this package needs Carousel: the server has no CO.* commands", { cause });
+                }
+                if (code !== "MOVED" && code !== "ASK") throw cause;
+                address = this.#topology.translate?.(target) ?? target;
+                isAsking = code === "ASK";
+                if (!isAsking) this.#routes.set(slot, address);
+            }
+        }
+        throw new Error("too many redirections");
+    }
+
+    close(): void {
+        this.#isClosed = true;
+        for (const pool of this.#pools.values()) pool.close();
+    }
+
+    #checkOpen(): void {
+        if (this.#isClosed) throw new ClosedError("the coordinator is closed");
+    }
+
+    #defaultNode(): Promise<Address> {
+        this.#checkOpen();
+        this.#default ??= this.#topology.locate(this.#failed, this.#timeoutMs).catch((error) => {
+            this.#default = undefined;
+            throw error;
+        });
+        return this.#default;
+    }
+
+    async #send(address: Address, request: Request, isAsking: boolean): Promise<unknown> {
+        this.#checkOpen();
+        const pool = this.#pools.get(address) ?? new Pool(() => this.#topology.connection(address), this.#timeoutMs);
+        this.#pools.set(address, pool);
+        try {
+            return await pool.send(request, isAsking);
+        } catch (error) {
+            if (isOutage(error) && this.#pools.get(address) === pool) {
+                for (const [slot, node] of this.#routes) if (node === address) this.#routes.delete(slot);
+                this.#default = undefined;
+                this.#failed = address;
+                this.#pools.delete(address);
+                pool.close();
+            }
+            throw error;
+        }
+    }
+}

@@ -1,0 +1,42 @@
+"""The package's errors. A refusal by the server, such as `WRONGTYPE`, is raised as redis-py's own error."""
+
+from typing import Any
+
+
+class CoordinationError(Exception):
+    """The base of this package's errors."""
+
+
+class LockLost(CoordinationError):
+    """The lock may have another holder. A fenced write that raises this has written nothing."""
+
+
+class LockTimeout(CoordinationError, TimeoutError):
+    """The lock was not granted in time."""
+
+
+class Unavailable(CoordinationError):
+    """No node served the request in time. Its commands did not run."""
+
+
+class OutcomeUnknown(CoordinationError):
+    """The commands ran once or not at all, and the server cannot be asked which."""
+
+
+class CommandFailed(CoordinationError):
+    """A command of a batch failed. As in `MULTI`, the others took effect."""
+
+    #: One reply for each command. That of a failed command is its error.
+    replies: list[Any]
+
+
+class NotCarousel(CoordinationError):
+    """The server lacks the `CO.*` commands."""
+
+
+class Closed(CoordinationError):
+    """The coordinator was closed."""
+
+
+class SessionEnded(CoordinationError):
+    """Internal: a request did nothing, because its session has ended."""

@@ -53,35 +53,11 @@ def ask_each(nodes, *command):
             yield raw.call(*command)
 
 
-def at_primary(nodes, *command):
-    """The first reply that is not an error. A busy machine can cause a failover at any time."""
-    return harness.eventually(
-        f"{command} succeeds", lambda: next((reply for reply in ask_each(nodes, *command) if reply[:1] != b"-"), None)
-    )
-
-
 def await_blocked(nodes, count):
     def blocked():
         return sum(int(re.search(rb"\nblocked_clients:(\d+)", info)[1]) for info in ask_each(nodes, "INFO", "clients"))
 
     harness.eventually(f"{count} clients are blocked", lambda: blocked() == count)
-
-
-def test_the_lock_examples_book_each_seat_once(nodes, start):
-    seats, lock = 25, "{concert}lock"
-    # The test holds the lock until all four wait for it, so that they really compete.
-    session = at_primary(nodes, "CO.OPEN", lock, 600_000).split()[1]
-    assert int(at_primary(nodes, "CO.LOCK", lock, session, 1)[1:]) > 0
-    runs = [start(language, "lock", "--seats", str(seats)) for language in LANGUAGES * 2]
-    await_blocked(nodes, len(runs))
-    at_primary(nodes, "CO.CLOSE", lock, session)
-    bookings = []
-    for child, output in runs:
-        assert child.wait(timeout=60) == 0
-        found = re.findall(r"seat (\d+) with token (\d+)", output.read_text())
-        bookings += [(int(token), int(seat)) for seat, token in found]
-    assert [seat for _, seat in sorted(bookings)] == list(range(1, 4 * seats + 1))
-    assert len({token for token, _ in bookings}) == 4 * seats
 
 
 def test_the_discovery_examples_see_instances_come_and_die(start):

@@ -3,45 +3,28 @@
 python discovery.py --url redis://127.0.0.1:7000 --cluster web-1 10.0.0.1:8080
 """
 
+import argparse
 import json
-from collections.abc import Iterator
 
-import redis
+from redis import Redis, RedisCluster
 
-from session import Session, call, connect, options
+from carousel_coordination import Coordinator
 
-PREFIX = "{web}instances/"
+parser = argparse.ArgumentParser()
+parser.add_argument("--url", default="redis://127.0.0.1:6379")
+parser.add_argument("--cluster", action="store_true")
+parser.add_argument("--ttl-ms", type=int, default=10_000)
+parser.add_argument("name")
+parser.add_argument("address")
+arguments = parser.parse_args()
+client = RedisCluster.from_url(arguments.url) if arguments.cluster else Redis.from_url(arguments.url)
 
-
-def instances(session: Session) -> Iterator[dict[str, str]]:
-    """Gives the addresses by name, now and after each change, until the session ends."""
-    while not session.ended.is_set():
-        cursor, rows = call(session.client, "CO.GET", PREFIX, "PREFIX")
-        known = {key.removeprefix(PREFIX): value for key, _version, _created, _owner, value in rows}
-        yield known
-        try:
-            while not session.ended.is_set():
-                cursor, events = call(session.client, "CO.WATCH", PREFIX, cursor, "PREFIX", "BLOCK", 1000)
-                for _revision, kind, key, value in events:
-                    if kind == "put":
-                        known[key.removeprefix(PREFIX)] = value
-                    else:
-                        del known[key.removeprefix(PREFIX)]
-                if events:
-                    yield known
-        except redis.ResponseError as error:
-            # The history no longer reaches back to the cursor, so read everything again.
-            if not str(error).startswith("COMPACTED"):
-                raise
-
-
-if __name__ == "__main__":
-    parser = options()
-    parser.add_argument("name")
-    parser.add_argument("address")
-    arguments = parser.parse_args()
-    with Session(connect(arguments.url, arguments.cluster), PREFIX, arguments.ttl_ms) as session:
-        call(session.client, "CO.PUT", PREFIX + arguments.name, "VALUE", arguments.address, "SESSION", session.id)
-        for known in instances(session):
-            print(json.dumps(known), flush=True)
-    raise SystemExit("the session was lost")
+# Each instance is a shared holder of one lock, so it leaves the list when its session ends.
+with (
+    Coordinator(client, ttl=arguments.ttl_ms / 1000) as coordinator,
+    coordinator.lock("web", shared=True, label=json.dumps([arguments.name, arguments.address])) as registration,
+):
+    for instances in coordinator.watch("web"):
+        if not registration.held:
+            break
+        print(json.dumps(dict(json.loads(each.label) for each in instances if each.label)), flush=True)

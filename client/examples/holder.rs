@@ -1,0 +1,78 @@
+//! Holds a lock as standard input tells it, and reports when the lock may be lost. Try it while you stop nodes:
+//!
+//!     cargo run -p carousel-client --example holder -- NAME TTL-MS MARGIN-MS
+//!
+//! The commands are `lock`, `write` and `release`. `tests/compat/test_lock_scenarios.py` drives this program.
+
+mod support;
+
+use std::time::Duration;
+
+use carousel_client::coordination::{Batch, Error, LockGuard, Mutex, Session, SessionOptions};
+use support::Result;
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> Result {
+    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    let [name, ttl_ms, margin_ms] = arguments.as_slice() else {
+        return Err("give a lock's name, a ttl and a margin, both in milliseconds".into());
+    };
+    let options = SessionOptions::ttl(Duration::from_millis(ttl_ms.parse()?))
+        .margin(Duration::from_millis(margin_ms.parse()?))
+        .no_flush();
+    let session = Session::with_options(&support::connect().await?, options);
+
+    let mut commands = input_lines();
+    let mut waiters = JoinSet::<std::result::Result<LockGuard, Error>>::new();
+    let mut guard = None;
+    let mut is_held = false;
+    println!("ready");
+    loop {
+        tokio::select! {
+            Some(granted) = waiters.join_next() => {
+                println!("held {}", guard.insert(granted??).token());
+                is_held = true;
+            }
+            () = session.in_doubt(), if is_held => {
+                println!("lost");
+                is_held = false;
+            }
+            command = commands.recv() => match command.as_deref() {
+                Some("lock") => {
+                    let mutex = Mutex::new(&session, name);
+                    waiters.spawn(async move { mutex.lock().await });
+                }
+                Some("write") => write(guard.as_ref().ok_or("take the lock first")?, name).await?,
+                Some("release") => {
+                    is_held = false;
+                    guard.take().ok_or("take the lock first")?.unlock().await?;
+                }
+                Some(_) => eprintln!("the commands are lock, write and release"),
+                None => return Ok(session.close().await?),
+            },
+        }
+    }
+}
+
+/// A fenced write. In a sharded database, `name` needs a hash tag so that the counter is in its slot.
+async fn write(guard: &LockGuard, name: &str) -> Result {
+    match guard.exec(Batch::new().command(["INCR", &format!("{name}:writes")])).await {
+        Ok(outcome) => println!("written {}", outcome.replies()[0].as_integer().ok_or("INCR has failed")?),
+        Err(Error::NotHeld { .. } | Error::SessionEnded) => println!("refused"),
+        Err(error) => return Err(error.into()),
+    }
+    Ok(())
+}
+
+fn input_lines() -> mpsc::Receiver<String> {
+    let (sender, receiver) = mpsc::channel(1);
+    std::thread::spawn(move || {
+        std::io::stdin()
+            .lines()
+            .map_while(std::io::Result::ok)
+            .try_for_each(|line| sender.blocking_send(line))
+    });
+    receiver
+}

@@ -1,0 +1,173 @@
+// The interface of client/node, with both client libraries. `test_lock_packages.py` gives the ports.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
+
+import { Coordinator } from "carousel-coordination";
+import { Redis } from "ioredis";
+import { createClient } from "redis";
+
+import { eventually } from "./support.mjs";
+
+const ports = JSON.parse(process.argv[2]);
+const host = "127.0.0.1";
+const libraries = {
+    ioredis: (port, options) => new Redis({ host, port, lazyConnect: true, ...options }),
+    "node-redis": (port, options) => createClient({ socket: { host, port }, ...options }),
+};
+const LOST = { name: "LockLostError" };
+const upTo = (count) => Array.from({ length: count }, (_, index) => index + 1);
+
+for (const [library, connect] of Object.entries(libraries)) {
+    let client, coordinator, opened;
+    const sessionOf = async (name) => (await client.call("CO.GET", name))[1][0][4][0][1];
+    const entries = (name, count) => eventually(`${count} entries`, async () => (await client.zcard(name)) === count);
+
+    const open = (user, options) => {
+        opened.push(new Coordinator(user, { ttlMs: 600_000, retryForMs: 300_000, ...options }));
+        return opened.at(-1);
+    };
+
+    const check = (name, body) =>
+        test(`${library}: ${name}`, async (context) => {
+            client = new Redis(ports.node, host);
+            opened = [];
+            coordinator = open(connect(ports.node));
+            try {
+                await client.flushall();
+                await body(context);
+            } finally {
+                await Promise.all(opened.map((each) => each.close()));
+                client.disconnect();
+            }
+        });
+
+    await check("callers take turns with rising tokens", async () => {
+        const book = async (lock) => {
+            const seat = Number(await client.get("seats")) + 1;
+            await lock.exec(["SET", "seats", seat]);
+            return { token: lock.token, seat };
+        };
+        const bookings = await Promise.all(upTo(12).map(() => coordinator.withLock("concert", book)));
+        assert.deepEqual(bookings.sort((a, b) => a.token - b.token).map(({ seat }) => seat), upTo(12));
+    });
+
+    await check("two hold a lock, and a third is refused", async () => {
+        for (const [name, mode] of Object.entries({ a: { shared: true }, b: { permits: 2 } })) {
+            assert.ok((await coordinator.tryLock(name, mode)) && (await coordinator.tryLock(name, mode)));
+            assert.equal(await coordinator.tryLock(name, { permits: mode.permits }), null);
+        }
+    });
+
+    await check("an error in the work releases the lock", async () => {
+        await assert.rejects(coordinator.withLock("a", () => Promise.reject(new RangeError())), RangeError);
+        await entries("a", 0);
+    });
+
+    await check("an aborted waiter leaves the queue", async () => {
+        await assert.rejects(coordinator.lock("a", { signal: AbortSignal.abort() }), { name: "AbortError" });
+        await coordinator.lock("a");
+        const controller = new AbortController();
+        const waiter = coordinator.lock("a", { signal: controller.signal });
+        await entries("a", 2);
+        controller.abort();
+        await assert.rejects(waiter, { name: "AbortError" });
+        for (const ms of [0, 1, 2]) {
+            await assert.rejects(coordinator.lock("a", { signal: AbortSignal.timeout(ms) }), { name: "TimeoutError" });
+        }
+        await entries("a", 1);
+    });
+
+    await check("the server refuses the write of a holder that was not told", async () => {
+        for (const [command, ...rest] of [["CO.CLOSE"], ["CO.UNLOCK", 1]]) {
+            const lock = await coordinator.lock("a");
+            await client.call(command, "a", await sessionOf("a"), ...rest);
+            assert.ok(lock.held);
+            await assert.rejects(lock.exec(["SET", "b", 1]), LOST);
+            await assert.rejects(lock.release(), LOST);
+        }
+        assert.equal(await client.exists("b"), 0);
+    });
+
+    await check("a pause is seen before any timer runs, and is final", async ({ mock }) => {
+        const lock = await coordinator.lock("a");
+        const later = performance.now() + 541_000;
+        mock.method(performance, "now", () => later);
+        assert.ok(!lock.held);
+        mock.restoreAll();
+        await assert.rejects(lock.exec(["SET", "b", 1]), LOST);
+        await assert.rejects(lock.release(), LOST);
+        await entries("a", 0);
+    });
+
+    await check("observers follow an election", async () => {
+        const changes = coordinator.watch("boss");
+        assert.deepEqual((await changes.next()).value, []);
+        await coordinator.campaign("boss", "me", async ({ token }) => {
+            assert.deepEqual((await changes.next()).value, [{ token, label: "me" }]);
+            assert.deepEqual(await coordinator.leader("boss"), { token, label: "me" });
+        });
+        assert.deepEqual((await changes.next()).value, []);
+        assert.equal(await coordinator.leader("boss"), null);
+    });
+
+    await check("concurrent requests run once although replies are lost", async () => {
+        const lossy = open(connect(ports.lossy));
+        const replies = await Promise.all(upTo(1100).map(() => lossy.once(["INCR", "n"])));
+        assert.deepEqual(replies.flat().sort((a, b) => a - b), upTo(1100));
+    });
+
+    await check("large replies do not fail concurrent requests", async () => {
+        await client.set("{n}large", "x".repeat(1 << 20));
+        const replies = await Promise.all(upTo(6).map(() => coordinator.once(["INCR", "n"], ["GET", "{n}large"])));
+        assert.deepEqual(replies.map(([count]) => count).sort(), upTo(6));
+    });
+
+    await check("a request is not repeated in another session", async () => {
+        const lossy = open(connect(ports.lossy));
+        await assert.rejects(lossy.once(["INCR", "ends-session"]), { name: "OutcomeUnknownError" });
+        assert.equal(await client.get("ends-session"), "1");
+    });
+
+    await check("each slot has one session", async () => {
+        // "c" and "20202" have the same slot without a hash tag.
+        const names = ["a", "{a}2", "b", "{}a", "é{", "}{b}", "c", "20202", Buffer.from([255, 0])];
+        await Promise.all(names.map((name) => coordinator.lock(name)));
+        const sessions = await Promise.all(names.map(sessionOf));
+        assert.deepEqual(sessions.map((session) => sessions.indexOf(session)), [0, 0, 2, 3, 4, 2, 6, 6, 8]);
+    });
+
+    await check("closing ends holders and waiters", async () => {
+        const holder = assert.rejects(coordinator.withLock("a", ({ signal }) => sleep(600_000, null, { signal })), LOST);
+        await entries("a", 1);
+        const waiter = assert.rejects(coordinator.lock("a"), { name: "ClosedError" });
+        await entries("a", 2);
+        await Promise.all([coordinator.close(), holder, waiter]);
+        await entries("a", 0);
+    });
+
+    await check("bad requests get clear errors and cost no lock", async () => {
+        await client.set("{a}text", "x");
+        await coordinator.withLock("a", async (lock) => {
+            for (const commands of [[], ["INCR", "n"], [["PING"]], [["SET", "n", undefined]]]) {
+                await assert.rejects(lock.exec(...commands), TypeError);
+            }
+            await assert.rejects(lock.exec(["NOSUCH", "n"]), { message: /^ERR/ });
+            await assert.rejects(coordinator.lock("{a}text"), /WRONGTYPE/);
+            await assert.rejects(lock.exec(["INCR", "n"], ["INCR", "{a}text"]), (error) => error.replies[0] === 1);
+        });
+    });
+
+    await check("bad settings get clear errors", async () => {
+        for (const options of [{ ttlMs: 10 }, { marginMs: -1 }, { retryForMs: 0 }]) {
+            assert.throws(() => open(connect(ports.node), options), RangeError);
+        }
+        assert.throws(() => open("redis://127.0.0.1"), /expected a client/);
+        assert.throws(() => open(connect(ports.node, { keyPrefix: "app:" })), /keyPrefix/);
+        await assert.rejects(open(connect(ports.redis)).lock("a"), /needs Carousel/);
+        await assert.rejects(open(connect(ports.node, { username: "a", password: "b" })).lock("a"), /WRONGPASS/);
+        await assert.rejects(open(connect(ports.node, { db: 99, database: 99 })).lock("a"), /out of range/);
+        await assert.rejects(open(connect(ports.unused), { retryForMs: 200 }).lock("a"), { name: "UnavailableError" });
+    });
+}

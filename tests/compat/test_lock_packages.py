@@ -1,0 +1,111 @@
+"""The packages in client/python and client/node: their archives, the settings that they inherit, and older nodes."""
+
+import itertools
+import json
+import re
+import shutil
+import sys
+from pathlib import Path
+
+import pytest
+import redis
+
+import harness
+from client_relay import ClientRelay
+from holders import HERE, PACKAGES, holding
+from issuing import LEAF, Issuer
+
+ROOT = HERE.parents[1]
+TIMING = {"ttlMs": 600_000, "marginMs": 0}
+
+
+def run_in(directory, *argv):
+    return harness.run_tool(["env", "--chdir", directory, *argv])
+
+
+def assert_lock_runs(language, pages, node, directory, *interpreter):
+    """All the pages begin with the same program in that language."""
+    (program,) = {re.search(rf"```{language}\n(.*?)```", (ROOT / page).read_text(), re.DOTALL)[1] for page in pages}
+    assert "7200" in program
+    run_in(directory, *interpreter, program.replace("7200", str(node.port)))
+    assert harness.call(node.port, "GETDEL", "report:state") == b"$4\r\ndone\r\n"
+
+
+def test_the_wheel_installs_and_runs_the_lock_of_the_readme(lone, tmp_path):
+    pip = [sys.executable, "-m", "pip", "--disable-pip-version-check"]
+    run_in(tmp_path, *pip, "wheel", "--no-index", "--no-deps", "--no-build-isolation", ROOT / "client/python")
+    run_in(tmp_path, *pip, "install", "--no-index", "--no-deps", "--target", ".", *tmp_path.glob("*.whl"))
+    assert (tmp_path / "carousel_coordination/py.typed").exists()
+    (tmp_path / "redis").symlink_to(Path(redis.__file__).parent)
+    pages = ["README.md", "client/python/README.md", "docs/develop/coordination.md"]
+    # -S hides the environment of the tests, which is linked to the sources.
+    assert_lock_runs("python", pages, lone, tmp_path, sys.executable, "-S", "-c")
+
+
+def test_the_tarball_installs_and_runs_the_lock_of_the_readme(lone, tmp_path):
+    # Packing compiles, so it gets a copy: other tests are using the compiled files.
+    built = shutil.ignore_patterns("node_modules", "dist", "*.tgz")
+    source = shutil.copytree(ROOT / "client/node", tmp_path / "source", ignore=built)
+    (source / "node_modules").symlink_to(ROOT / "client/node/node_modules")
+    run_in(source, "npm", "pack", "--offline", "--ignore-scripts=false")
+    (tmp_path / "package.json").write_text("{}")
+    run_in(tmp_path, "npm", "install", "--offline", "--legacy-peer-deps", "--no-audit", *source.glob("*.tgz"))
+    assert (tmp_path / "node_modules/carousel-coordination/dist/index.d.ts").exists()
+    (tmp_path / "node_modules/ioredis").symlink_to(HERE / "javascript/node_modules/ioredis")
+    pages = ["client/node/README.md", "docs/develop/coordination.md"]
+    assert_lock_runs("js", pages, lone, tmp_path, "node", "--input-type=module", "-e")
+
+
+def test_the_interface_of_the_node_package(lone, redis_server):
+    replies = itertools.count()
+
+    def loses_reply(request):
+        if b"CO.EXEC" not in request:
+            return False
+        if b"ends-session" in request:
+            session = re.search(rb"ONCE\r\n\S+\r\n(\S+)", request)[1]
+            return harness.call(lone.port, "CO.CLOSE", "ends-session", session) == b":1\r\n"
+        return next(replies) % 200 == 0
+
+    with ClientRelay(lone.port) as relay:
+        relay.loses_reply = loses_reply
+        ports = {"node": lone.port, "lossy": relay.port, "redis": redis_server.port, "unused": harness.free_port()}
+        harness.run_tool(["node", HERE / "javascript/coordination.test.mjs", json.dumps(ports)])
+
+
+@pytest.mark.parametrize(
+    "refusal",
+    [
+        "ERR wrong number of arguments for 'co.open' command",
+        pytest.param("ERR NOFLUSH waits for the last node's upgrade", marks=pytest.mark.long),
+    ],
+    ids=["old node", "upgraded node"],
+)
+def test_a_refused_noflush_gives_a_plain_session(lone, tmp_path, refusal):
+    failing = harness.encode(["EVAL", "return redis.error_reply(ARGV[1])", 0, refusal])
+    with ClientRelay(lone.port) as relay:
+        relay.rewrite = lambda request: failing if b"NOFLUSH" in request else request
+        with holding(tmp_path, PACKAGES, topology="address", ports=[relay.port], **TIMING) as holders:
+            harness.call(lone.port, "FLUSHALL")
+            holders.send("write")
+            assert all({holder.read(), holder.read()} == {"lost", "refused"} for holder in holders)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("topology", ["address", "sentinel", "cluster"])
+def test_the_packages_use_the_tls_passwords_and_database_of_the_client(topology, tmp_path):
+    files = Issuer(tmp_path)
+    files.issue("ca")
+    files.issue("node", "ca", (*LEAF, "subjectAltName=IP:127.0.0.1"))
+    settings = [word if index % 2 else f"--{word}" for index, word in enumerate(files.settings("node", "ca"))]
+    settings += ["--tls-auth-clients", "no", "--sentinel-password", "other"]
+    with harness.Cluster(settings=settings, tls=True, **{"sentinel-tls": topology == "sentinel"}) as cluster:
+        cluster.create(3, *([] if topology == "cluster" else ["--standalone"]))
+        cluster.admin("config", "set", "requirepass", "secret")
+        database = 0 if topology == "cluster" else 3
+        ports = [getattr(node, "sentinel-tls_port", node.tls_port) for node in cluster.nodes]
+        login = {"ca": str(files.path("ca.crt")), "password": "secret", "sentinelPassword": "other"}
+        with holding(tmp_path, PACKAGES, topology=topology, ports=ports, database=database, **login, **TIMING) as held:
+            kind = redis.RedisCluster if topology == "cluster" else redis.Redis
+            with kind.from_url(f"redis://:secret@{cluster.nodes[0].address}/{database}") as client:
+                assert client.exists(*(holder.name for holder in held)) == len(PACKAGES)

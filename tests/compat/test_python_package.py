@@ -1,0 +1,263 @@
+"""The interface of client/python. Its blocking coordinator runs the one for asyncio, so a test of it covers both."""
+
+import asyncio
+import itertools
+import sys
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+import redis
+import redis.asyncio
+
+import carousel_coordination as package
+import harness
+from carousel_coordination import Coordinator, Holder, LockLost, LockTimeout
+from carousel_coordination.asyncio import Coordinator as AsyncCoordinator
+from client_relay import ClientRelay
+
+
+def connect(server, **options):
+    return redis.Redis(harness.HOST, server.port, **options)
+
+
+@pytest.fixture
+def client(lone):
+    with connect(lone, socket_timeout=60) as client:
+        client.flushall()
+        yield client
+
+
+@pytest.fixture
+def relay(lone):
+    with ClientRelay(lone.port) as relay:
+        yield relay
+
+
+@pytest.fixture
+def coordinator(client, relay):
+    with Coordinator(connect(relay), ttl=600) as coordinator:
+        yield coordinator
+
+
+def session_of(client, name):
+    return client.execute_command("CO.GET", name)[1][0][4][0][1]
+
+
+def await_entries(client, name, count):
+    harness.eventually(f"{name} has {count} entries", lambda: client.zcard(name) == count)
+
+
+def run_script(node, body):
+    head = "import os, signal, redis, carousel_coordination as package\n"
+    head += f"client = redis.Redis('{harness.HOST}', {node.port}); coordinator = package.Coordinator(client, ttl=600)\n"
+    harness.run_tool([sys.executable, "-B", "-c", head + body], seconds=60)
+
+
+def test_threads_take_turns_with_rising_tokens(coordinator, client):
+    def book(_):
+        with coordinator.lock("concert") as lock:
+            seat = int(client.get("seats") or 0) + 1
+            lock.execute(["SET", "seats", seat])
+            return lock.token, seat
+
+    with ThreadPoolExecutor(12) as pool:
+        assert [seat for _, seat in sorted(pool.map(book, range(36)))] == list(range(1, 37))
+
+
+@pytest.mark.parametrize(("mode", "third"), [({"shared": True}, {}), ({"permits": 2}, {"permits": 2})])
+@pytest.mark.parametrize("timeout", [0, 0.1])
+def test_two_hold_a_lock_and_a_third_gives_up(coordinator, client, mode, third, timeout):
+    with coordinator.lock("a", timeout=0, **mode), coordinator.lock("a", **mode):
+        with pytest.raises(LockTimeout), coordinator.lock("a", timeout=timeout, **third):
+            pass
+        await_entries(client, "a", 2)
+
+
+def test_an_error_in_the_block_releases_the_lock(coordinator, client):
+    with pytest.raises(KeyError), coordinator.lock("a") as lock:
+        assert not lock.wait_lost(0.01)
+        raise KeyError
+    assert not lock.held
+    await_entries(client, "a", 0)
+
+
+def test_a_cancelled_task_leaves_the_queue(lone, client):
+    async def main():
+        async with AsyncCoordinator(redis.asyncio.Redis(host=harness.HOST, port=lone.port), ttl=600) as coordinator:
+
+            async def wait():
+                async with coordinator.lock("a"):
+                    pass
+
+            async with coordinator.lock("a"):
+                # These are cancelled at each step of their requests.
+                for steps in range(30):
+                    waiter = asyncio.create_task(wait())
+                    for _ in range(steps):
+                        await asyncio.sleep(0)
+                    waiter.cancel()
+                waiter = asyncio.create_task(wait())
+                await asyncio.to_thread(await_entries, client, "a", 2)
+                waiter.cancel()
+                await asyncio.to_thread(await_entries, client, "a", 1)
+
+    asyncio.run(main())
+
+
+def test_an_interrupted_thread_leaves_the_queue(lone):
+    body = """
+signal.signal(signal.SIGALRM, signal.default_int_handler)
+with coordinator.lock("a"):
+    try:
+        signal.setitimer(signal.ITIMER_REAL, 0.3)
+        with coordinator.lock("a"):
+            raise AssertionError
+    except KeyboardInterrupt:
+        pass
+with coordinator, coordinator.lock("a"):
+    pass
+"""
+    run_script(lone, body)
+
+
+def test_a_forked_child_has_its_own_sessions(lone):
+    body = """
+with coordinator, coordinator.lock("a") as lock:
+    if os.fork() == 0:
+        assert not lock.held and coordinator.once(["INCR", "{a}forks"]) == [1]
+    else:
+        assert os.wait()[1] == 0 and lock.execute(["INCR", "{a}forks"]) == [2]
+"""
+    run_script(lone, body)
+
+
+@pytest.mark.parametrize("breaking", [["CO.CLOSE"], ["CO.UNLOCK", 1]])
+def test_the_server_refuses_the_write_of_a_holder_that_was_not_told(coordinator, client, breaking):
+    with pytest.raises(LockLost, match="end of the block"), coordinator.lock("a") as lock:
+        client.execute_command(breaking[0], "a", session_of(client, "a"), *breaking[1:])
+        assert lock.held
+        with pytest.raises(LockLost):
+            lock.execute(["SET", "b", 1])
+    with coordinator.lock("a") as again:
+        assert again.token > lock.token and not lock.held and not client.exists("b")
+
+
+def test_doubt_counts_from_the_sending_of_a_ping_and_is_final(relay, client, monkeypatch):
+    skipped = 0
+    monkeypatch.setattr("carousel_coordination._session.now", lambda: package._transport.now() + skipped)
+
+    def delay_answer(request):
+        nonlocal skipped
+        # The first ping is answered 300 s late, and the next one is lost.
+        if b"CO.OPEN" in request:
+            skipped = 200
+        elif b"CO.PING" in request:
+            pings.append(request)
+            skipped = max(skipped, 500)
+            return len(pings) > 1
+        return False
+
+    pings = []
+    relay.loses_reply = delay_answer
+    with Coordinator(connect(relay), ttl=600) as coordinator, pytest.raises(LockLost), coordinator.lock("a") as lock:
+        harness.eventually("a second ping is sent", lambda: len(pings) > 1)
+        skipped = 600
+        assert lock.held
+        skipped = 800
+        assert not lock.held
+        relay.loses_reply = lambda request: False
+        with coordinator.lock("{a}2"):
+            assert session_of(client, "a") == session_of(client, "{a}2") and not lock.held
+
+
+def test_observers_follow_an_election(coordinator):
+    changes = coordinator.watch("boss")
+    assert next(changes) == [] and coordinator.leader("boss") is None
+    with coordinator.campaign("boss", "me") as leadership:
+        assert next(changes) == [coordinator.leader("boss")] == [Holder(leadership.token, "me")]
+    assert next(changes) == []
+
+
+def test_concurrent_requests_run_once_although_replies_are_lost(relay, client):
+    replies = itertools.count()
+    relay.loses_reply = lambda request: b"CO.EXEC" in request and next(replies) % 200 == 0
+
+    async def main():
+        user = redis.asyncio.Redis(host=harness.HOST, port=relay.port)
+        async with AsyncCoordinator(user, ttl=600, retry_for=300) as coordinator:
+            return await asyncio.gather(*(coordinator.once(["INCR", "n"]) for _ in range(1100)))
+
+    assert sorted(asyncio.run(main())) == [[count] for count in range(1, 1101)]
+
+
+def test_large_replies_do_not_fail_concurrent_requests(coordinator, client):
+    client.set("{n}large", "x" * (1 << 20))
+    with ThreadPoolExecutor(6) as pool:
+        counts = pool.map(lambda _: coordinator.once(["INCR", "n"], ["GET", "{n}large"])[0], range(6))
+        assert sorted(counts) == [1, 2, 3, 4, 5, 6]
+
+
+def test_a_request_is_not_repeated_in_another_session(coordinator, relay, client):
+    with coordinator.lock("{n}"):
+        session = session_of(client, "{n}")
+    relay.loses_reply = lambda request: b"CO.EXEC" in request and client.execute_command("CO.CLOSE", "n", session)
+    with pytest.raises(package.OutcomeUnknown):
+        coordinator.once(["INCR", "n"])
+    assert coordinator.once(["INCR", "n"]) == [2]
+
+
+def test_each_slot_has_one_session(coordinator, client):
+    with coordinator.lock("a"), coordinator.lock("{a}2"), coordinator.lock(b"b"):
+        assert session_of(client, "a") == session_of(client, "{a}2") != session_of(client, "b")
+
+
+def test_an_idle_session_is_closed(relay):
+    requests = []
+    # The server keeps the session even if this process stalls.
+    relay.rewrite = lambda request: requests.append(request) or request.replace(b"$4\r\n1000\r", b"$5\r\n99000\r")
+    with Coordinator(connect(relay), ttl=1) as coordinator:
+        coordinator.once(["DEL", "n"])
+        harness.eventually("the session is closed", lambda: any(b"CO.CLOSE" in request for request in requests))
+        assert coordinator.once(["INCR", "n"]) == [1]
+
+
+def test_closing_ends_holders_and_waiters(coordinator, client):
+    with ThreadPoolExecutor() as pool, pytest.raises(LockLost), coordinator.lock("a"):
+        waiter = pool.submit(coordinator.lock("a").__enter__)
+        await_entries(client, "a", 2)
+        coordinator.close()
+    assert isinstance(waiter.exception(), package.Closed)
+    await_entries(client, "a", 0)
+
+
+def test_bad_requests_get_clear_errors_and_cost_no_lock(coordinator, client):
+    client.set("{a}text", "x")
+    with coordinator.lock("a") as lock:
+        for commands in ([], ["INCR", "n"], [["PING"]]):
+            with pytest.raises(ValueError, match="each a list"):
+                lock.execute(*commands)
+        with pytest.raises(redis.DataError):
+            lock.execute(["SET", "n", None])
+        with pytest.raises(redis.ResponseError):
+            lock.execute(["NOSUCH", "n"])
+        with pytest.raises(redis.ResponseError, match="WRONGTYPE"), coordinator.lock("{a}text"):
+            pass
+        with pytest.raises(package.CommandFailed, match="command 2") as failure:
+            lock.execute(["INCR", "n"], ["INCR", "{a}text"])
+        assert failure.value.replies[0] == 1
+
+
+def test_bad_settings_get_clear_errors(client, lone, redis_server):
+    for options in ({"ttl": 10_000}, {"margin": 6}, {"retry_for": 0}):
+        with pytest.raises(ValueError, match=next(iter(options))):
+            Coordinator(client, **options)
+    for wrong in ("redis://127.0.0.1", redis.asyncio.Redis(host=harness.HOST, port=lone.port)):
+        with pytest.raises(TypeError):
+            Coordinator(wrong)
+    with Coordinator(connect(redis_server)) as plain, pytest.raises(package.NotCarousel, match="needs Carousel"):
+        plain.lock("a").__enter__()
+    with Coordinator(connect(lone, username="a", password="b")) as stranger, pytest.raises(redis.AuthenticationError):
+        stranger.once(["INCR", "n"])
+    nowhere = redis.Redis(harness.HOST, harness.free_port())
+    with Coordinator(nowhere, retry_for=0.2) as unreachable, pytest.raises(package.Unavailable):
+        unreachable.once(["INCR", "n"])

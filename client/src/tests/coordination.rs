@@ -96,3 +96,20 @@ async fn a_slot_in_which_the_session_owns_nothing_is_closed_and_opened_again() {
     let _again = Mutex::new(&session, "idle").lock().await.unwrap();
     assert_eq!((server.count("CO.LOCK idle s3 1 QUEUE"), server.count("CO.CLOSE kept s1")), (1, 0));
 }
+
+#[tokio::test]
+async fn a_plain_session_is_opened_only_if_the_cluster_lacks_noflush() {
+    for (refusal, falls_back) in [
+        ("ERR wrong number of arguments for 'co.open' command", true),
+        ("ERR Sessions with NOFLUSH need peer protocol 8, but this cluster still uses 7", true),
+        ("OOM command not allowed", false),
+    ] {
+        let server = whole(move |seen| match seen.words.as_str() {
+            "CO.OPEN k 1000" => Act::bulk(b"s"),
+            _ => Act::error(refusal),
+        })
+        .await;
+        let opened = client_of(&server, quick()).await.co_open_no_flush("k", ms(1000)).await;
+        assert_eq!((opened.is_ok(), server.count("CO.OPEN k 1000 NOFLUSH")), (falls_back, 1));
+    }
+}

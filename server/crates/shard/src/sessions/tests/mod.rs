@@ -1,5 +1,6 @@
 //! The coordination commands on a lone shard. `$name` in a request or a reply stands for a number or id seen before.
 
+mod flushes;
 mod keys;
 mod locks;
 

@@ -1,0 +1,122 @@
+//! Sessions with `NOFLUSH`.
+
+use std::sync::Arc;
+
+use carousel_cluster::config::{ConfigCommand, apply};
+use carousel_protocol::{Incarnation, NodeId};
+
+use super::*;
+use crate::fixture::cluster_of;
+use crate::testing::{shard_of, write_log};
+
+const FLUSHES: [&str; 5] = ["FLUSHDB", "FLUSHALL", "FLUSHDB ASYNC", "FLUSHALL SYNC", "SWAPDB 0 1"];
+
+#[test]
+fn holders_waiters_and_stored_replies_outlive_each_kind_of_flush() {
+    for flush in FLUSHES {
+        let mut node = Node::new();
+        node.check(
+            "CO.OPEN {a} 9000 NOFLUSH => $s
+             CO.OPEN {a} 9000 => $plain
+             CO.OPEN {a} 9000 noflush => $w
+             CO.LOCK {a}l $s 1 LABEL me => $t
+             CO.LOCK {a}l $plain 1 QUEUE => 0
+             CO.LOCK {a}other $plain 2 => _
+             CO.PUT {a}e VALUE v SESSION $s => [ 1 _ {a}e ]
+             CO.EXEC {a} ONCE $s 2 DO 2 INCR {a}n => [ 1 $r [ 1 ] ]",
+        );
+        node.block(1, "CO.LOCK {a}l $w 1 BLOCK 0");
+        assert_eq!(node.run(flush), "OK");
+        node.check_served("");
+        node.check(
+            "CO.EXEC {a} ONCE $s 2 DO 2 INCR {a}n => [ 1 $r [ 1 ] ]
+             KEYS * => [ {a}l ]
+             CO.PING {a} $plain => -NOSESSION
+             CO.GET {a} PREFIX => [ _ [ [ {a}l $t $t nil [ [ $t $s exclusive me ] ] ] ] ]
+             DEL {a}l => -WRONGTYPE
+             CO.EXEC {a} IF {a}l HELD $t DO 4 CO.PUT {a}e VALUE durable => [ 1 _ [ [ 1 _ {a}e ] ] ]
+             CO.CLOSE {a} $s => 1
+             GET {a}e => durable",
+        );
+        node.check_served("1 $next");
+        assert!(node.names["$next"] > node.names["$t"]);
+    }
+}
+
+#[test]
+fn a_waiter_gets_the_lock_of_a_holder_that_the_flush_ends() {
+    for flush in FLUSHES {
+        let mut node = Node::new();
+        node.check("CO.OPEN {a} 9000 => $plain\nCO.LOCK {a}l $plain 1 => $t\nCO.OPEN {a} 9000 NOFLUSH => $w");
+        node.block(1, "CO.LOCK {a}l $w 1 BLOCK 0");
+        assert_eq!(node.run(flush), "OK");
+        node.check_served("1 $next");
+        node.check("CO.GET {a}l => [ _ [ [ {a}l $version $t nil [ [ $next $w exclusive nil ] ] ] ] ]");
+    }
+}
+
+#[test]
+fn a_spared_session_still_expires_and_leaves_nothing() {
+    let mut node = Node::new();
+    node.check("CO.OPEN {a} 1000 NOFLUSH => $s\nCO.LOCK {a}l $s 1 PERMITS 2 => $t\nFLUSHALL => OK");
+    node.restart(true);
+    node.pass(500);
+    node.check("FLUSHALL => OK\nCO.LOCK {a}l $s 1 PERMITS 2 => $t");
+    node.pass(700);
+    node.check("DBSIZE => 0");
+    assert_eq!(node.state_len(), 2, "the head and the history remain");
+}
+
+#[test]
+fn a_swap_leaves_a_key_with_the_name_of_a_lock_where_it_is() {
+    let (mut node, other) = (Node::new(), Database::new(1).unwrap());
+    node.check(
+        "CO.OPEN {a} 9000 NOFLUSH => $s
+         CO.LOCK {a}l $s 1 => $t
+         CO.LOCK {a}both $s 2 => $t0
+         CO.PUT {a}e VALUE v SESSION $s => [ 1 _ {a}e ]",
+    );
+    node.database = other;
+    node.check(
+        "MSET {a}l data {a}k moves => OK
+         CO.OPEN {a} 9000 NOFLUSH => $s1
+         CO.LOCK {a}both $s1 1 => $t1
+         SWAPDB 0 1 => OK
+         MGET {a}l {a}k {a}e => [ data nil nil ]
+         CO.LOCK {a}both $s1 1 => $t1",
+    );
+    node.database = Database::MAIN;
+    node.check("CO.LOCK {a}l $s 1 => $t\nCO.LOCK {a}both $s 2 => $t0\nGET {a}k => moves");
+}
+
+#[test]
+fn endsessions_ends_them_and_bad_options_change_nothing() {
+    for flush in ["FLUSHDB ENDSESSIONS", "FLUSHALL endsessions"] {
+        let mut node = Node::new();
+        node.check(
+            "CO.OPEN {a} 9000 NOFLUSH NOFLUSH => -ERR
+             CO.OPEN {a} 9000 FLUSH => -ERR
+             CO.OPEN {a} 9000 NOFLUSH => $s
+             CO.LOCK {a}l $s 1 => $t
+             FLUSHALL ENDSESSIONS NOW => -ERR",
+        );
+        assert_eq!(node.run(flush), "OK");
+        node.check("CO.PING {a} $s => -NOSESSION\nDBSIZE => 0");
+        assert_eq!(node.state_len(), 1);
+    }
+}
+
+#[test]
+fn the_option_waits_for_the_last_upgrade() {
+    let me = NodeId([1; 20]);
+    let mut state = cluster_of(&[me], 1, 1);
+    let mut shard = shard_of(me);
+    for version in [7, 8] {
+        apply(&mut state, &ConfigCommand::RaisePeerVersion(version));
+        shard.apply_map(Arc::new(state.clone()), Some(Incarnation(1)));
+        write_log(&mut shard);
+        assert_eq!(shard.config.admit_session_options(3), Ok(()));
+        let admitted = format!("{:?}", shard.config.admit_session_options(4));
+        assert_eq!(admitted.contains("ERR Sessions with NOFLUSH need peer protocol 8"), version == 7);
+    }
+}

@@ -43,8 +43,15 @@ pub(super) fn client(
         },
         "SETINFO" => set_info(argv, session, reply),
         "NO-EVICT" => switch(argv, reply, |on| session.client.set_no_evict(on)),
-        "FORWARD" => match_word(argv.get(2), reply, &["ON", "OFF", "CLUSTER"], |reply, word| {
+        "FORWARD" if argv.get(2).eq_ignore_ascii_case(b"SLOT") => {
+            match node.map().state.databases.route(session.database).home() {
+                Some(home) => reply.integer(home.get().into()),
+                None => reply.null(),
+            }
+        }
+        "FORWARD" => match_word(argv.get(2), reply, &["ON", "OFF", "CLUSTER", "ALL"], |reply, word| {
             session.forwards = word != "OFF";
+            session.set_forwards_all(word == "ALL");
             if word != "ON" {
                 session.set_sees_cluster(word == "CLUSTER");
             }

@@ -45,6 +45,7 @@ pub(super) fn select(argv: Argv<'_>, session: &mut Session, node: &NodeView, rep
 pub(super) fn reset(session: &mut Session, node: &NodeView, reply: &mut ReplyWriter<'_>) {
     session.subscriber = None;
     session.forwards = false;
+    session.set_forwards_all(false);
     session.set_tracking(None);
     session.set_version(Version::Resp2);
     session.set_database(Database::MAIN);

@@ -64,6 +64,8 @@ pub struct Session {
     is_cluster_standalone: bool,
     /// `CLIENT FORWARD CLUSTER`: it stays a cluster client in a standalone cluster.
     sees_cluster: bool,
+    /// `CLIENT FORWARD ALL`: its requests are relayed in a sharded cluster too.
+    forwards_all: bool,
     /// It has said `READONLY`.
     is_readonly: bool,
     /// It came by `replica-port`.
@@ -110,6 +112,7 @@ impl Session {
             is_on_client_port: !is_proxy,
             is_cluster_standalone: false,
             sees_cluster: false,
+            forwards_all: false,
             is_on_replica_port,
             has_only_cluster_clients: !settings.has_proxy_port(),
             write_quorum: None,
@@ -141,14 +144,20 @@ impl Session {
         if self.is_on_client_port {
             // Relayed writes would wait for fewer copies than a connection with its own W has asked for.
             let follows_mode = !self.sees_cluster && self.only_shard.is_none() && self.write_quorum.is_none();
-            self.is_proxy = is_standalone && follows_mode;
-            self.client.set_on_proxy_port(self.is_proxy, follows_mode);
+            self.is_proxy = (is_standalone || self.forwards_all) && follows_mode;
+            self.client.set_on_proxy_port(self.is_proxy, follows_mode && !self.forwards_all);
         }
     }
 
     /// Chooses whether it stays a cluster client in a standalone cluster.
     pub fn set_sees_cluster(&mut self, sees_cluster: bool) {
         self.sees_cluster = sees_cluster;
+        self.set_standalone(self.is_cluster_standalone);
+    }
+
+    /// Chooses whether the client port of a sharded cluster serves it as the proxy port does.
+    pub fn set_forwards_all(&mut self, forwards_all: bool) {
+        self.forwards_all = forwards_all;
         self.set_standalone(self.is_cluster_standalone);
     }
 

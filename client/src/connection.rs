@@ -23,7 +23,7 @@ use tokio::sync::{Notify, Semaphore, mpsc, oneshot};
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
-use self::session::{OpenError, Session};
+use self::session::{OpenError, Selection, Session};
 use self::tls_halves::TlsHalf;
 use crate::{Address, ClientError, ConnectOptions};
 
@@ -116,25 +116,31 @@ impl Connection {
     /// # Errors
     /// [`ClientError::Connect`] with the operating system's or the server's words.
     pub async fn connect(address: &Address, options: &ConnectOptions) -> Result<Self, ClientError> {
-        let opened = Self::connect_for(address, options, Session::Plain).await;
+        let opened = Self::connect_for(address, options, Session::Plain, Selection::default()).await;
         opened.map_err(|error| ClientError::Connect { address: address.clone(), why: error.into_text() })
     }
 
-    /// As [`Self::connect`], and applies the settings of `session`.
+    /// As [`Self::connect`], and applies the settings of `session` and `selection`.
     pub(crate) async fn connect_for(
         address: &Address,
         options: &ConnectOptions,
         session: Session,
+        selection: Selection,
     ) -> Result<Self, OpenError> {
         let timeout = options.connect_timeout;
         // A plain port may take a handshake for the start of a request, and wait for the rest.
         let hint = if address.tls().is_some() { " over TLS" } else { "" };
-        tokio::time::timeout(timeout, Self::open(address, options, session))
+        tokio::time::timeout(timeout, Self::open(address, options, session, selection))
             .await
             .unwrap_or_else(|_| Err(OpenError::Failed(format!("no answer{hint} within {timeout:?}"))))
     }
 
-    async fn open(address: &Address, options: &ConnectOptions, session: Session) -> Result<Self, OpenError> {
+    async fn open(
+        address: &Address,
+        options: &ConnectOptions,
+        session: Session,
+        selection: Selection,
+    ) -> Result<Self, OpenError> {
         let fault = |error| OpenError::Failed(words(&error));
         let connection = match address.unix_path() {
             Some(path) => {
@@ -159,7 +165,8 @@ impl Connection {
         };
         connection.authenticate(options).await.map_err(OpenError::Failed)?;
         // The settings share the round trip of the PING.
-        let (answers, applied) = tokio::join!(connection.ping(), session.apply(&connection));
+        let (answers, applied) =
+            tokio::join!(connection.ping(), Box::pin(session.apply(&connection, selection)));
         answers.map_err(OpenError::Failed)?;
         applied?;
         Ok(connection)

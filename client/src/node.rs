@@ -6,7 +6,7 @@ use std::time::Duration;
 use carousel_protocol::resp::Reply;
 use tokio::time::Instant;
 
-use crate::connection::session::Session;
+use crate::connection::session::{Selection, Session};
 use crate::latency::Latency;
 use crate::pool::Pool;
 use crate::read_policy::Candidate;
@@ -24,6 +24,7 @@ const DEDICATED_IDLE_MAX: usize = 32;
 #[derive(Debug)]
 pub(crate) struct Node {
     address: Address,
+    selection: Selection,
     pools: Mutex<Vec<(Session, Arc<Pool>)>>,
     /// Idle connections for calls that block, each in a pool of one.
     dedicated: Mutex<Vec<Pool>>,
@@ -40,8 +41,14 @@ struct Health {
 }
 
 impl Node {
-    pub(crate) fn new(address: Address) -> Self {
-        Self { address, pools: Mutex::default(), dedicated: Mutex::default(), health: Mutex::default() }
+    pub(crate) fn new(address: Address, selection: Selection) -> Self {
+        Self {
+            address,
+            selection,
+            pools: Mutex::default(),
+            dedicated: Mutex::default(),
+            health: Mutex::default(),
+        }
     }
 
     pub(crate) fn address(&self) -> &Address {
@@ -54,8 +61,13 @@ impl Node {
         if let Some((_, pool)) = pools.iter().find(|(known, _)| *known == session) {
             return pool.clone();
         }
-        let size = if session == Session::Control { 1 } else { options.connections_per_node };
-        let pool = Arc::new(Pool::new(self.address.clone(), options.connect.clone(), session, size));
+        let size = if matches!(session, Session::Control | Session::Layout) {
+            1
+        } else {
+            options.connections_per_node
+        };
+        let pool =
+            Arc::new(Pool::new(self.address.clone(), options.connect.clone(), session, self.selection, size));
         pools.push((session, pool.clone()));
         pool
     }
@@ -63,7 +75,9 @@ impl Node {
     /// A connection that no other call uses.
     pub(crate) fn take_dedicated(&self, options: &Options) -> Pool {
         let idle = lock(&self.dedicated).pop();
-        idle.unwrap_or_else(|| Pool::new(self.address.clone(), options.connect.clone(), Session::Plain, 1))
+        idle.unwrap_or_else(|| {
+            Pool::new(self.address.clone(), options.connect.clone(), Session::Plain, self.selection, 1)
+        })
     }
 
     /// Keeps a connection from [`Self::take_dedicated`] whose request was answered.

@@ -3,7 +3,7 @@
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::connection::session::{OpenError, Session};
+use crate::connection::session::{OpenError, Selection, Session};
 use crate::{Address, ConnectOptions, Connection};
 
 /// A fixed number of places for connections to one node, all with the same settings.
@@ -12,6 +12,7 @@ pub(crate) struct Pool {
     address: Address,
     options: ConnectOptions,
     session: Session,
+    selection: Selection,
     places: Vec<Place>,
 }
 
@@ -25,9 +26,15 @@ struct Place {
 }
 
 impl Pool {
-    pub(crate) fn new(address: Address, options: ConnectOptions, session: Session, size: usize) -> Self {
+    pub(crate) fn new(
+        address: Address,
+        options: ConnectOptions,
+        session: Session,
+        selection: Selection,
+        size: usize,
+    ) -> Self {
         let places = (0..size.max(1)).map(|_| Place::default()).collect();
-        Self { address, options, session, places }
+        Self { address, options, session, selection, places }
     }
 
     /// The connection that `dice` chooses, if it is open.
@@ -53,7 +60,8 @@ impl Pool {
         {
             return Err(error.clone());
         }
-        let result = Connection::connect_for(&self.address, &self.options, self.session).await;
+        let result =
+            Connection::connect_for(&self.address, &self.options, self.session, self.selection).await;
         *last = result.as_ref().err().cloned();
         *place.slot() = result.as_ref().ok().cloned();
         place.tries.fetch_add(1, Ordering::Release);

@@ -24,6 +24,8 @@ pub struct Router {
     shards: ShardEndpoints,
     /// If there are such: the nodes of the last map, each once and by its own port.
     whole_nodes: Vec<Address>,
+    /// The slot of all keys, if the client's database is unsharded.
+    home: Option<SlotId>,
 }
 
 impl Router {
@@ -42,6 +44,7 @@ impl Router {
             single: false,
             shards: ShardEndpoints::new(),
             whole_nodes: Vec::new(),
+            home: None,
         }
     }
 
@@ -83,6 +86,15 @@ impl Router {
         }
     }
 
+    /// The slot of all keys, if the client's database is unsharded.
+    pub(crate) fn home(&self) -> Option<SlotId> {
+        self.home
+    }
+
+    pub(crate) fn set_home(&mut self, home: Option<SlotId>) {
+        self.home = home;
+    }
+
     /// Whether the map names shards.
     pub(crate) fn has_shards(&self) -> bool {
         !self.shards.is_empty()
@@ -109,11 +121,8 @@ impl Router {
     /// The node to ask: the one known to serve `slot`; without a slot, or where nobody is known to serve it,
     /// any node (`dice` chooses), which will redirect. `None` only where no node is known at all.
     pub fn route(&self, slot: Option<SlotId>, dice: u64) -> Option<&Address> {
-        if let Some(slot) = slot {
-            let node = self.slots[slot.index()];
-            if node != UNKNOWN {
-                return Some(&self.nodes[node as usize]);
-            }
+        if let Some(primary) = self.primary(slot) {
+            return Some(primary);
         }
         // At a shard's port, a command without keys would cover only that shard.
         let nodes = self.whole_nodes();
@@ -123,9 +132,11 @@ impl Router {
         Some(&nodes[(dice % nodes.len() as u64) as usize])
     }
 
-    /// The node known to serve `slot`.
-    pub(crate) fn primary(&self, slot: SlotId) -> Option<&Address> {
-        self.nodes.get(usize::from(self.slots[slot.index()]))
+    /// The node known to serve the keys whose names hash to `slot`. In an unsharded database it serves all commands.
+    pub(crate) fn primary(&self, slot: Option<SlotId>) -> Option<&Address> {
+        let endpoint = self.nodes.get(usize::from(self.slots[self.home.or(slot)?.index()]))?;
+        // A shard's port does not serve unsharded databases.
+        Some(if self.home.is_some() { self.node_of(endpoint) } else { endpoint })
     }
 
     /// Whether any slot has a known primary.
@@ -176,6 +187,17 @@ mod tests {
         assert_eq!(router.route(Some(slot(16)), 0), Some(&address(12)));
         assert_eq!(router.whole_nodes(), [address(10), address(20)]);
         assert!((0..8).all(|dice| [10, 20].contains(&router.route(None, dice).unwrap().port())));
+    }
+
+    #[test]
+    fn all_commands_of_an_unsharded_database_go_to_the_own_port_of_its_primary() {
+        let mut router = Router::new(vec![address(10)]);
+        router.learn(&[range(0, 15, 11), range(16, 16383, 20)]);
+        router.learn_shards([(address(11), address(10))].into());
+        router.set_home(Some(slot(3)));
+        for named in [None, Some(slot(3)), Some(slot(99))] {
+            assert!((0..4).all(|dice| router.route(named, dice) == Some(&address(10))));
+        }
     }
 
     #[test]

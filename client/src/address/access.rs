@@ -72,7 +72,7 @@ impl Address {
         let (user, password) = login.split_once(':').unwrap_or((login, ""));
         let [user, password] =
             [decode(user)?, decode(password)?].map(|text| (!text.is_empty()).then_some(text));
-        // A cluster client works in database 0.
+        // An address names no database: see `ClusterClient::connect_to_database`.
         let place = place.strip_suffix("/0").or_else(|| place.strip_suffix('/')).unwrap_or(place);
         if place.contains(['/', '?', '#']) {
             return None;

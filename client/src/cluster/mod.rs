@@ -1,6 +1,7 @@
 //! The client of a whole cluster: pools, driven by the router and one [`Operation`] per call.
 
 mod attempt;
+mod database;
 mod lane;
 mod once;
 mod primary;
@@ -21,11 +22,13 @@ use tokio::time::Instant;
 
 pub(crate) use self::lane::Lane;
 use crate::changes::{ChangeFeed, Cursor, FeedError};
-use crate::connection::session::Session;
+use crate::connection::session::{Selection, Session};
 use crate::node::Node;
 use crate::read_policy::suits_replicas;
 use crate::replicas::Replicas;
-use crate::{Address, ClientError, Intent, Next, Operation, Options, ReadPolicy, RetryOptions, Router};
+use crate::{
+    Address, ClientError, Intent, Next, Operation, Options, Outcome, ReadPolicy, RetryOptions, Router,
+};
 
 /// Asks the right node for each key and follows the cluster as it changes. Clones share everything.
 ///
@@ -47,6 +50,9 @@ pub struct ClusterClient {
 struct Shared {
     seeds: Vec<Address>,
     options: Options,
+    database: u16,
+    /// Whether each refresh asks for the database's slot, also in a sharded cluster.
+    tracks_home: AtomicBool,
     state: RwLock<State>,
     dice: AtomicU64,
     schedule: Mutex<refresh::Schedule>,
@@ -66,6 +72,8 @@ struct State {
     replicas: Replicas,
     /// When `replicas` was fetched.
     replicas_at: Option<Instant>,
+    /// A call from this time on starts a refresh of the map.
+    refresh_at: Option<Instant>,
     nodes: HashMap<Address, Arc<Node>>,
 }
 
@@ -83,13 +91,25 @@ struct Call<'a> {
 
 impl ClusterClient {
     /// Fetches the slot map from the first of `seeds` that answers. A server without cluster support is
-    /// taken as the only node.
+    /// taken as the only node. The client uses database 0.
     ///
     /// All nodes are reached with the TLS options and the login of the first seed that has them.
     ///
     /// # Errors
     /// [`ClientError::NoNode`] with the fault of each seed.
-    pub async fn connect(mut seeds: Vec<Address>, options: Options) -> Result<Self, ClientError> {
+    pub async fn connect(seeds: Vec<Address>, options: Options) -> Result<Self, ClientError> {
+        Self::connect_to_database(seeds, options, 0).await
+    }
+
+    /// As [`Self::connect`], for the database that `SELECT` calls `database`. It may be sharded or unsharded.
+    ///
+    /// # Errors
+    /// As [`Self::connect`], and [`ClientError::Refused`] if there is no such database or the user may not use it.
+    pub async fn connect_to_database(
+        mut seeds: Vec<Address>,
+        options: Options,
+        database: u16,
+    ) -> Result<Self, ClientError> {
         if seeds.is_empty() {
             return Err(ClientError::NoNode { why: "no address was given".to_owned() });
         }
@@ -98,11 +118,14 @@ impl ClusterClient {
             router: Router::new(seeds.clone()),
             replicas: Replicas::default(),
             replicas_at: None,
+            refresh_at: None,
             nodes: HashMap::new(),
         };
         let shared = Arc::new(Shared {
             seeds,
             options,
+            database,
+            tracks_home: AtomicBool::new(database != 0),
             state: RwLock::new(state),
             dice: AtomicU64::new(0),
             schedule: Mutex::default(),
@@ -119,8 +142,13 @@ impl ClusterClient {
             read_policy: ReadPolicy::Primary,
             is_exactly_once: false,
         };
-        // No request can be ahead of this fetch, so it needs no connection of its own.
-        client.refresh_over(Session::Plain, None).await?;
+        if database == 0 {
+            // No request can be ahead of this fetch, so it needs no connection of its own.
+            client.refresh_over(Session::Plain, None).await?;
+        } else {
+            client.refresh().await?;
+            client.check_database().await?;
+        }
         Ok(client)
     }
 
@@ -159,10 +187,13 @@ impl ClusterClient {
         let mut wanted: Vec<(Address, Session)> = Vec::new();
         if self.read_policy != ReadPolicy::Primary {
             self.track_replicas().await;
-            let replicas = self.state().replicas.nodes().to_vec();
+            let replicas = {
+                let State { router, replicas, .. } = &*self.state();
+                router.home().map_or(replicas.nodes(), |home| replicas.of(home)).to_vec()
+            };
             wanted.extend(replicas.into_iter().map(|address| (address, self.replica_session())));
         }
-        for address in self.endpoints() {
+        for address in self.primaries() {
             wanted.extend(sessions.iter().map(|session| (address.clone(), *session)));
         }
         let places = self.shared.options.connections_per_node as u64;
@@ -248,6 +279,19 @@ impl ClusterClient {
         self.state().router.nodes().iter().map(with_access).collect()
     }
 
+    /// Those of [`Self::endpoints`] that take this client's writes: all, or the one node that is primary of its unsharded database.
+    pub fn primaries(&self) -> Vec<Address> {
+        match self.primary(None) {
+            Some(primary) => vec![primary.with_access_of(&self.shared.seeds[0])],
+            None => self.endpoints(),
+        }
+    }
+
+    /// The number of the database that the client uses.
+    pub fn database(&self) -> u16 {
+        self.shared.database
+    }
+
     /// The committed [changes](crate::changes) of the keys that match a glob pattern, in all databases. They begin after
     /// `cursor`, or else when this call returns. The user needs `CAROUSEL FEED` and all keys.
     ///
@@ -263,7 +307,7 @@ impl ClusterClient {
     }
 
     /// Runs one command to its end. `slot` is the slot of its keys, `None` for one that any node answers.
-    /// Returns also who answered.
+    /// In an unsharded database, the database's slot takes its place. Returns also who answered.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -295,7 +339,8 @@ impl ClusterClient {
             && lane == Lane::Ordinary
             && intent == Intent::Read
             && args.first().is_some_and(|name| suits_replicas(name));
-        loop {
+        self.refresh_if_old(call.started);
+        'route: loop {
             // Boxed to keep the future of an ordinary call small.
             if let (true, Some(slot)) = (may_use_replicas, slot)
                 && let Some(answer) = Box::pin(self.ask_copies(slot, &call)).await
@@ -305,9 +350,9 @@ impl ClusterClient {
                     (address, reply) => Ok((self.node_of(&address), reply)),
                 };
             }
-            let (node, has_shards) = {
+            let (node, has_shards, is_unsharded) = {
                 let router = &self.state().router;
-                (router.route(slot, dice).cloned(), router.has_shards())
+                (router.route(slot, dice).cloned(), router.has_shards(), router.home().is_some())
             };
             let mut next = operation.route(call.started.elapsed(), node.as_ref());
             let pause: Duration = loop {
@@ -318,6 +363,13 @@ impl ClusterClient {
                     Next::Return(_) => unreachable!("only an attempt returns"),
                 };
                 let outcome = self.ask_primary(&to, asking, &call, &operation).await;
+                if let Outcome::Replied(Reply::Error(text)) = &outcome
+                    && !is_unsharded
+                    && self.says_unsharded(text)
+                    && Box::pin(self.find_home(&to, &call)).await
+                {
+                    continue 'route;
+                }
                 next = match operation.on_outcome(call.started.elapsed(), &to, outcome) {
                     Next::Return(reply) if has_shards => return Ok((self.node_of(&to), reply)),
                     Next::Return(reply) => return Ok((to, reply)),
@@ -352,7 +404,7 @@ impl ClusterClient {
 
     /// The slot's primary, if the map names one.
     fn primary(&self, slot: Option<SlotId>) -> Option<Address> {
-        self.state().router.primary(slot?).cloned()
+        self.state().router.primary(slot).cloned()
     }
 
     /// The node that an endpoint belongs to.
@@ -372,8 +424,11 @@ impl ClusterClient {
         if let Some(node) = self.state().nodes.get(address) {
             return node.clone();
         }
-        let new = || Arc::new(Node::new(address.clone().with_access_of(&self.shared.seeds[0])));
-        self.state_mut().nodes.entry(address.clone()).or_insert_with(new).clone()
+        let mut state = self.state_mut();
+        let selection =
+            Selection { database: self.shared.database, is_unsharded: state.router.home().is_some() };
+        let new = || Arc::new(Node::new(address.clone().with_access_of(&self.shared.seeds[0]), selection));
+        state.nodes.entry(address.clone()).or_insert_with(new).clone()
     }
 
     fn state(&self) -> std::sync::RwLockReadGuard<'_, State> {

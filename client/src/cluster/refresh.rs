@@ -8,22 +8,28 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use carousel_protocol::SlotId;
-use carousel_protocol::resp::Reply;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+use super::database::{Layout, Mode};
 use super::{ClusterClient, State};
 use crate::connection::session::Session;
 use crate::node::Node;
 use crate::replicas::Replicas;
 use crate::topology::{ShardEndpoints, parse_with_shards};
-use crate::{Address, ClientError, Connection, SlotRange};
+use crate::{Address, ClientError, SlotRange};
 
 /// If a node has not sent the map after this long, the next node is asked too.
 const NEXT_NODE_AFTER: Duration = Duration::from_millis(50);
 
 /// No redirection announces a new replica, so a client that reads from replicas refreshes the map this often.
 const REPLICAS_AGE_MAX: Duration = Duration::from_secs(10);
+
+/// A node that relays requests does not redirect them when the primary changes. A busy client of such nodes refreshes this often.
+const RELAYED_MAP_AGE_MAX: Duration = Duration::from_secs(2);
+
+/// Any other busy client refreshes this often, because its cluster may have become standalone.
+const MAP_AGE_MAX: Duration = Duration::from_secs(60);
 
 /// The state of the background refresh.
 #[derive(Debug, Default)]
@@ -43,6 +49,8 @@ enum Map {
         shards: ShardEndpoints,
         /// `None` if they were not requested.
         replicas: Option<Replicas>,
+        mode: Mode,
+        is_standalone: bool,
     },
 }
 
@@ -67,6 +75,15 @@ impl ClusterClient {
         if !std::mem::replace(&mut schedule.is_running, true) {
             drop(schedule);
             tokio::spawn(self.clone().refresh_while_wanted());
+        }
+    }
+
+    /// Refreshes the map in the background if it is too old at `now`.
+    pub(super) fn refresh_if_old(&self, now: Instant) {
+        let is_old = self.state().refresh_at.is_some_and(|at| at <= now);
+        if is_old {
+            self.state_mut().refresh_at = Some(now + RELAYED_MAP_AGE_MAX);
+            self.refresh_soon(None);
         }
     }
 
@@ -183,36 +200,47 @@ impl ClusterClient {
         let connection = node.pool(session, &self.shared.options).get(0).await.map_err(|error| {
             ClientError::Connect { address: address.clone(), why: error.into_text() }.to_string()
         })?;
+        let ask = |args: &'static [&'static [u8]]| {
+            let request = connection.request(args);
+            async move { request.await.map_err(|error| error.to_string()) }
+        };
         let replicas = async {
             if !self.shared.tracks_replicas.load(Ordering::Acquire) {
                 return Ok(None);
             }
-            connection.request(&[b"CAROUSEL", b"SLOTS"]).await.map(|reply| Some(Replicas::parse(&reply)))
+            ask(&[b"CAROUSEL", b"SLOTS"]).await.map(|reply| Some(Replicas::parse(&reply)))
         };
         let slots = async {
-            let reply = connection.request(&[b"CLUSTER", b"SLOTS"]).await?;
-            if reply.as_error().is_some()
-                && parse_with_shards(&reply, &address).is_err_and(|error| error.is_single_server())
-            {
-                return Ok(Box::pin(self.slots_of_standalone(node.address())).await.unwrap_or(reply));
-            }
-            Ok(reply)
+            let reply = ask(&[b"CLUSTER", b"SLOTS"]).await?;
+            let hides_map = reply.as_error().is_some()
+                && parse_with_shards(&reply, &address).is_err_and(|error| error.is_single_server());
+            let layout = match hides_map || self.shared.tracks_home.load(Ordering::Acquire) {
+                true => Box::pin(self.fetch_layout(&node, hides_map)).await?,
+                false => Layout::default(),
+            };
+            Ok::<_, String>((reply, layout))
         };
         let both = async { tokio::try_join!(slots, replicas) };
         let timeout = self.shared.options.retry.attempt_timeout;
-        let (reply, replicas): (Reply, _) = match tokio::time::timeout(timeout, both).await {
+        let ((reply, layout), replicas) = match tokio::time::timeout(timeout, both).await {
             Ok(replies) => replies.map_err(|error| format!("{address}: {error}"))?,
             Err(_) => {
                 connection.close("no answer to CLUSTER SLOTS");
+                if let Some(other) = node.pool(Session::Layout, &self.shared.options).live(0) {
+                    other.close("no answer to CLUSTER SLOTS");
+                }
                 return Err(format!("{address}: no answer to CLUSTER SLOTS within {timeout:?}"));
             }
         };
-        match parse_with_shards(&reply, &address) {
+        let is_standalone = layout.slots.is_some();
+        match parse_with_shards(&layout.slots.unwrap_or(reply), &address) {
             // A node that is starting may know no slots yet. Its map would make the client forget all members.
             Ok((ranges, _)) if ranges.is_empty() && self.state().router.knows_slots() => {
                 Err(format!("{address}: its slot map is empty"))
             }
-            Ok((ranges, shards)) => Ok(Map::Cluster { ranges, shards, replicas }),
+            Ok((ranges, shards)) => {
+                Ok(Map::Cluster { ranges, shards, replicas, mode: layout.mode, is_standalone })
+            }
             // One member of several that knows no cluster is lost, not the only one.
             Err(error) if error.is_single_server() && self.shared.seeds.len() == 1 => {
                 Ok(Map::Single(address))
@@ -221,33 +249,40 @@ impl ClusterClient {
         }
     }
 
-    /// The map of a standalone cluster, which tells the client of the other nodes. `None` from any other server. The request
-    /// changes its connection, so it has one of its own.
-    async fn slots_of_standalone(&self, address: &Address) -> Option<Reply> {
-        let connection = Connection::connect(address, &self.shared.options.connect).await.ok()?;
-        let chosen = connection.request(&[b"CLIENT", b"FORWARD", b"CLUSTER"]).await.ok()?;
-        if chosen.as_error().is_some() {
-            return None;
-        }
-        connection.request(&[b"CLUSTER", b"SLOTS"]).await.ok()
-    }
-
     fn learn(&self, map: Map) {
         let mut state = self.state_mut();
-        let State { router, replicas, replicas_at, nodes } = &mut *state;
+        let State { router, replicas, replicas_at, refresh_at, nodes } = &mut *state;
+        let was_unsharded = router.home().is_some();
         let fetched = match map {
             Map::Single(address) => {
                 router.set_single(address);
+                router.set_home(None);
+                *refresh_at = None;
                 Some(Replicas::default())
             }
-            Map::Cluster { ranges, shards, replicas } => {
+            Map::Cluster { ranges, shards, replicas, mode, is_standalone } => {
                 router.learn(&ranges);
                 router.learn_shards(shards);
+                match mode {
+                    Mode::Unknown => {}
+                    Mode::Sharded => router.set_home(None),
+                    Mode::Unsharded(home) => {
+                        router.set_home(Some(home));
+                        self.shared.tracks_home.store(true, Ordering::Release);
+                    }
+                }
+                let is_relayed = is_standalone || router.home().is_some();
+                *refresh_at =
+                    Some(Instant::now() + if is_relayed { RELAYED_MAP_AGE_MAX } else { MAP_AGE_MAX });
                 replicas
             }
         };
         if let Some(fetched) = fetched {
             (*replicas, *replicas_at) = (fetched, Some(Instant::now()));
+        }
+        if router.home().is_some() != was_unsharded {
+            // Their connections were set up for the other mode.
+            nodes.clear();
         }
         // Requests in flight keep their connection open until they are answered.
         nodes.retain(|address, _| {

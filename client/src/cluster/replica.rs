@@ -66,7 +66,8 @@ impl ClusterClient {
     fn copies(&self, slot: SlotId) -> Option<Vec<Arc<Node>>> {
         let addresses: Vec<Address> = {
             let state = self.state();
-            let primary = state.router.primary(slot)?;
+            let slot = state.router.home().unwrap_or(slot);
+            let primary = state.router.primary(Some(slot))?;
             let replicas =
                 state.replicas.of(slot).iter().filter(|replica| *replica != state.router.node_of(primary));
             std::iter::once(primary).chain(replicas).cloned().collect()
@@ -88,7 +89,7 @@ impl ClusterClient {
         };
         let connection = match self.open(node, session, call, patience).await {
             Ok(connection) => connection,
-            Err(OpenError::Refused(text)) if is_bad_setting(&text) => {
+            Err(OpenError::Refused(text)) if is_bad_setting(&text) && !self.says_unsharded(&text) => {
                 return Some((node.address().clone(), Reply::Error(text)));
             }
             Err(_) => return failed(),

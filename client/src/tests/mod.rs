@@ -1,6 +1,7 @@
 //! The client against scripted servers.
 
 mod coordination;
+mod databases;
 mod failover;
 mod quorums;
 

@@ -38,16 +38,16 @@ impl Target {
         self.connect_with(&self.connect_options()).await
     }
 
-    /// A client for the node's whole cluster.
+    /// A client for one database of the node's whole cluster.
     ///
     /// # Errors
     /// As [`Self::connect`].
-    pub async fn cluster_client(&self) -> Result<ClusterClient> {
+    pub async fn cluster_client(&self, database: u16) -> Result<ClusterClient> {
         // Its errors say what to try.
         self.connect().await?;
         let options =
             Options { connect: self.connect_options(), connections_per_node: 1, ..Options::default() };
-        Ok(ClusterClient::connect(vec![self.node.clone()], options).await?)
+        Ok(ClusterClient::connect_to_database(vec![self.node.clone()], options, database).await?)
     }
 
     /// Connects with options that began as [`Self::connect_options`].

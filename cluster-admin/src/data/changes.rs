@@ -88,7 +88,7 @@ impl<'a> Text<'a> {
 pub async fn run(target: &Target, args: &ChangesArgs) -> Result<Verdict> {
     let cursor = args.read_cursor()?;
     let mut feed = target
-        .cluster_client()
+        .cluster_client(0)
         .await?
         .changes(args.pattern.as_encoded_bytes(), cursor)
         .await

@@ -36,6 +36,10 @@ pub struct WatchArgs {
     #[arg(value_name = "KEY")]
     key: String,
 
+    /// The database of the keys
+    #[arg(long, short = 'n', value_name = "N", default_value_t = 0)]
+    database: u16,
+
     /// Watch all tracked keys that start with KEY, which must include a hash tag such as {api}
     #[arg(long)]
     prefix: bool,
@@ -58,7 +62,7 @@ pub struct WatchArgs {
 /// # Errors
 /// If the cluster cannot be reached at the start, or refuses the watch.
 pub async fn run(target: &Target, args: &WatchArgs) -> Result<Verdict> {
-    let client = target.cluster_client().await?;
+    let client = target.cluster_client(args.database).await?;
     let scope = if args.prefix { Scope::prefix(&args.key) } else { Scope::key(&args.key) };
     let mut watcher = match args.after {
         Some(revision) => Watcher::resume(&client, scope, Revision(revision)),

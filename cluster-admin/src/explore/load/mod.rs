@@ -249,7 +249,9 @@ impl Thread {
             if !seeds.contains(&self.target.node) {
                 seeds.insert(0, self.target.node.clone());
             }
-            let client = self.shared.args.consistency.apply(&ClusterClient::connect(seeds, options).await?);
+            let client =
+                ClusterClient::connect_to_database(seeds, options, self.shared.args.database).await?;
+            let client = self.shared.args.consistency.apply(&client);
             // Before the clock runs: connecting would be the slowest thousandth of a run of some seconds.
             client.warm_up().await;
             let Self { phase, shared, index, recorder, mut go, .. } = self;

@@ -65,6 +65,10 @@ Each key has one type, by its number. What is sent for it, reads before writes:
 Exits with 3 on any violation, and on any failed request unless --allow-errors is given."
 )]
 pub struct LoadArgs {
+    /// The database of the keys
+    #[arg(long, short = 'n', value_name = "N", default_value_t = 0)]
+    pub database: u16,
+
     /// Requests per second, over all threads [default: 10000]
     #[arg(long, value_name = "N", conflicts_with = "closed", value_parser = clap::value_parser!(u64).range(1..=100_000_000))]
     pub rate: Option<u64>,

@@ -139,7 +139,7 @@ impl Worker {
     async fn closed_loop(self: Arc<Self>, depth: u16, end: Instant) -> Result<()> {
         let args = &self.shared.args;
         let connections =
-            u32::from(args.connections_per_thread()) * self.client.endpoints().len().max(1) as u32;
+            u32::from(args.connections_per_thread()) * self.client.primaries().len().max(1) as u32;
         let mut lanes = JoinSet::new();
         for lane in 0..connections * u32::from(depth) {
             let worker = self.clone();

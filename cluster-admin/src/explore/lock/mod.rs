@@ -40,6 +40,7 @@ It runs in its own process group, and signals are forwarded to that group. If th
 gets SIGTERM, and SIGKILL before the lock can pass on. Processes that the command leaves in the group are
 stopped the same way before the lock is released, and so is the group if cluster-admin is killed. Processes in
 another group, such as daemons, containers and the remote side of ssh, are not stopped: fence them with the token.
+The lock outlives FLUSHDB and FLUSHALL, unless the cluster had a node of 0.3.0 or older when it was requested.
 
 Exit codes:
   the command's own, or 128 plus the signal that ended it
@@ -55,6 +56,10 @@ pub struct LockArgs {
     /// The lock's key
     #[arg(value_name = "NAME")]
     name: String,
+
+    /// The database of the lock
+    #[arg(long, short = 'n', value_name = "N", default_value_t = 0)]
+    database: u16,
 
     /// How long the lock outlasts this process if it dies, 1s to 10m; outages of up to 40 % of this are survived
     #[arg(long, value_name = "TIME", default_value = "15s", value_parser = parse_ttl)]
@@ -115,7 +120,7 @@ pub async fn run(target: &Target, args: &LockArgs) -> Result<Verdict> {
     if args.kill_after() > args.ttl / 3 {
         bail!("--kill-after must be at most a third of --ttl, so that the command ends before the lock does");
     }
-    let client = target.cluster_client().await?;
+    let client = target.cluster_client(args.database).await?;
     // SIGKILL must have taken effect before the server can end the session.
     let margin = args.kill_after() + args.ttl / 20;
     let session = Session::with_options(&client, SessionOptions::ttl(args.ttl).margin(margin).no_flush());
@@ -149,8 +154,10 @@ async fn acquire(session: &Session, args: &LockArgs) -> Result<Option<LockGuard>
         guard = waited.await.ok().transpose()?;
     }
     if guard.is_none() {
+        let database =
+            if args.database == 0 { String::new() } else { format!(" --database {}", args.database) };
         note(format!(
-            "cluster-admin: the lock {name} is taken; `cluster-admin watch {name}` shows its holders"
+            "cluster-admin: the lock {name} is taken; `cluster-admin watch {name}{database}` shows its holders"
         ));
     }
     Ok(guard)

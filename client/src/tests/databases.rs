@@ -1,0 +1,60 @@
+//! Databases other than 0, and unsharded ones.
+
+use std::collections::HashSet;
+
+use super::*;
+
+/// Two nodes of a standalone cluster. The second is primary of slot 7 only. `home` answers `CLIENT FORWARD SLOT`.
+async fn standalone(home: Act) -> [MockServer; 2] {
+    let [(first, a), (second, b)] = [listener().await, listener().await];
+    [first, second].map(|socket| {
+        let slots = Act::slots(&[(0, 6, &a), (7, 7, &b), (8, 16383, &a)]);
+        let home = home.clone();
+        let mut cluster_clients = HashSet::new();
+        MockServer::on(socket, move |seen| match seen.words.as_str() {
+            "CLIENT FORWARD CLUSTER" => {
+                cluster_clients.insert(seen.connection);
+                Act::ok()
+            }
+            "CLUSTER SLOTS" if cluster_clients.contains(&seen.connection) => slots.clone(),
+            "CLUSTER SLOTS" => Act::error("ERR This instance has cluster support disabled"),
+            "CLIENT FORWARD SLOT" => home.clone(),
+            _ => Act::ok(),
+        })
+    })
+}
+
+#[tokio::test]
+async fn a_write_reaches_the_primary_of_an_unsharded_database_with_its_settings() {
+    let [other, primary] = standalone(Act::Raw(b":7\r\n".into())).await;
+    let client = ClusterClient::connect_to_database(vec![other.address().clone()], quick(), 3).await.unwrap();
+    client.with_write_quorum(2).set(b"k", b"v").await.unwrap();
+    let seen = primary.seen();
+    let connection = seen.iter().find(|seen| seen.words == "SET k v").unwrap().connection;
+    let words: Vec<_> =
+        seen.iter().filter(|seen| seen.connection == connection).map(|seen| seen.words.as_str()).collect();
+    assert_eq!(words, ["CLIENT FORWARD ALL", "SELECT 3", "CLIENT QUORUM W 2", "SET k v"]);
+    assert_eq!(client.primaries(), [primary.address().clone()]);
+}
+
+#[tokio::test]
+async fn keys_choose_the_node_in_a_sharded_database_and_where_nodes_do_not_tell_the_mode() {
+    for home in [Act::Raw(b"$-1\r\n".into()), Act::error("ERR syntax error")] {
+        let [first, second] = standalone(home).await;
+        let client = client_of(&second, quick()).await;
+        client.set(b"k", b"v").await.unwrap();
+        assert_eq!((first.count("SET k v"), client.primaries().len()), (1, 2));
+    }
+}
+
+#[tokio::test]
+async fn an_unsharded_database_that_an_older_sharded_cluster_refuses_is_an_error() {
+    let server = whole(|seen| match seen.words.as_str() {
+        "CLIENT FORWARD CLUSTER" => Act::ok(),
+        "CLIENT FORWARD SLOT" => Act::error("ERR syntax error"),
+        _ => Act::error("ERR Database 0 is unsharded, so it is served only on the proxy port"),
+    })
+    .await;
+    let error = client_of(&server, quick()).await.set(b"k", b"v").await.unwrap_err();
+    assert_eq!((error.kind(), server.count("SET k v")), ("ERR", 1));
+}

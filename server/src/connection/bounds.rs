@@ -51,11 +51,14 @@ impl Connection {
                 .poll_unpin(context)
                 .is_ready()
             {
-                if self.handle.has_hard_output_limit() {
+                if self.handle.settings().has_hard_output_limit {
                     outbox.allow_backlog();
                 }
                 if !is_met(outbox) {
-                    input.read_ahead(context, self.handle.input_bytes_max().saturating_sub(self.input.len()));
+                    input.read_ahead(
+                        context,
+                        self.handle.settings().input_bytes_max.saturating_sub(self.input.len()),
+                    );
                     self.session.client.set_input(self.input.len() + input.early_bytes());
                 }
             }
@@ -82,7 +85,7 @@ impl Connection {
     #[inline]
     pub(crate) fn check_input(&self, bytes: usize) -> bool {
         self.session.client.set_input(bytes);
-        if bytes <= self.handle.input_bytes_max() {
+        if bytes <= self.handle.settings().input_bytes_max {
             return true;
         }
         self.too_long(bytes)

@@ -33,7 +33,7 @@ pub(super) enum FlushMemory {
 impl Connection {
     /// Before a flush in a cluster, makes its shards pause the hand-overs that would delay it.
     pub(super) fn make_way_for_flush(&self, spec: &CommandSpec) {
-        if is_flush(spec) && self.handle.is_member() {
+        if is_flush(spec) && self.handle.is_in_cluster() {
             let now = self.handle.now();
             for shard in
                 self.handle.shards().filter(|shard| self.session.only_shard.is_none_or(|only| only == *shard))

@@ -88,7 +88,7 @@ impl Connection {
     /// Runs after a session command, which may have changed settings or hooks.
     pub(super) fn after_session_command(&mut self, now: Now) {
         self.handle.spread_settings();
-        self.meter.settings = self.handle.timing();
+        self.meter.settings = self.handle.settings().timing;
         self.refresh_hooks(now);
         if let Some(duration) = self.session.standstill.take() {
             self.handle.stand_still(duration);

@@ -17,6 +17,7 @@ mod multi;
 mod outbox;
 mod queues;
 mod remote;
+mod remote_blocking;
 mod remote_exec;
 mod replica_port;
 mod replicas;

@@ -193,7 +193,7 @@ impl Outbox {
                 Cell::new(false),
             );
             let outcome = |shard, wait| {
-                let outcome = handle.poll_outcome(context.waker(), (shard, wait), is_overdue);
+                let outcome = handle.poll_outcome(context.waker(), shard, wait, is_overdue);
                 is_held.set(outcome.is_none());
                 outcome
             };
@@ -249,7 +249,7 @@ impl Outbox {
         }
         self.post_output(queue);
         if queue.has_backlog {
-            queue.has_backlog = self.handle.has_hard_output_limit();
+            queue.has_backlog = self.handle.settings().has_hard_output_limit;
             self.check_limit(queue.unsent_bytes, queue);
         }
     }
@@ -269,7 +269,7 @@ impl Outbox {
     #[inline]
     fn check_limit(&self, bytes: usize, queue: &mut Queue) {
         let Self { handle, client, .. } = self;
-        if bytes > handle.output_bytes_max()
+        if bytes > handle.settings().output_bytes_max
             && !(client.is_subscriber() && bytes <= handle.node.subscriber_bytes_max())
         {
             handle.metrics.clients_cut_for_output.add(1);
@@ -294,7 +294,7 @@ impl Outbox {
             handle.metrics.writes.add(1);
             handle.metrics.net_out_bytes.add(len as u64);
             // A send takes as long as a batch of requests, so release the shard's state first.
-            handle.core.let_go();
+            handle.release_mutex();
             // Boxed, so that an idle client does not pay for a read and a write.
             let (result, buffer) = Box::pin(writer.write_all(bytes)).await;
             self.end_write(result.is_ok(), buffer, if is_push { 0 } else { len });

@@ -10,53 +10,52 @@ use carousel_runtime::current;
 use carousel_shard::command::OwnedCommand;
 use carousel_shard::distributed::check_divisible;
 
-use super::blocking::RETRY_PAUSE;
+use super::blocking::{Answer, Unserved};
 use super::input::Input;
 use super::outbox::Outbox;
+use super::remote_blocking::{Attempts, RETRY_PAUSE};
 use super::serve::Connection;
 use crate::execute::{Failure, error_reply};
 use crate::remote::RemoteWait;
 
 impl Connection {
-    /// `None` after the timeout, or once the database changes its mode. `remote` gets the places that the client still has.
+    /// Pops, and waits in between. `remote` gets the places that the client still has.
     pub(super) async fn pop_from_several(
         &self,
         command: &OwnedCommand,
         until_ns: Option<u64>,
         remote: &mut Option<RemoteWait>,
         input: &mut Input,
-    ) -> Result<Option<Vec<u8>>, Failure> {
+    ) -> Result<Attempts, Unserved> {
+        let answered = |reply| Ok(Attempts::Answered(Answer::committed(reply)));
         check_divisible(command).map_err(Failure::error)?;
         self.until(input, Outbox::is_executed).await;
         let argv = command.argv();
         let keys: Vec<_> = awaited_keys(command.spec, argv).map(|index| argv.get(index)).collect();
         if let Some(reply) = self.pop_first_filled(command, &keys, input).await? {
-            return Ok(Some(reply));
+            return answered(reply);
         }
         while self.proxy.is_open(command.database) {
             let wait = remote.get_or_insert_with(|| RemoteWait::new(&self.proxy, command));
             let slot = match self.block_until(command, wait.offer(), until_ns, input).await? {
-                None => return Ok(None),
-                Some(Err(text)) => return Ok(Some(error_reply(&text))),
-                Some(Ok(slot)) => slot,
+                Err(text) => return answered(error_reply(&text)),
+                Ok(slot) => slot,
             };
             // The client is first in its other queues too, and their jobs should not wait for this pop.
             let pop = wait.keep_only(slot);
             // The offer of an earlier key may still be on its way.
             let offered = keys.iter().rposition(|key| command.database.slot_of(key) == slot).unwrap_or(0);
             if let Some(reply) = self.pop_first_filled(command, &keys[..offered], input).await? {
-                return Ok(Some(reply));
+                return answered(reply);
             }
             if let Some(reply) = self.try_pop(&pop, wait.waiter(), input).await? {
                 // The primary has removed the waiter, unless it has refused the command.
                 remote.take_if(|_| !reply.starts_with(b"-"));
-                return Ok(Some(reply));
+                return answered(reply);
             }
-            if until_ns.is_some_and(|until_ns| self.handle.now().mono_ns >= until_ns) {
-                break;
-            }
+            self.check_deadline(until_ns)?;
         }
-        Ok(None)
+        Ok(Attempts::ModeChanged)
     }
 
     /// Tries those of the keys that exist, in their order.

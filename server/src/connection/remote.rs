@@ -83,27 +83,28 @@ impl Connection {
     /// Executes a read of committed data, which is never sent again and so needs no relay. Returns whether it has.
     #[inline]
     fn read_here(&mut self, now: Now, slot: SlotId, spec: &'static CommandSpec, argv: Argv<'_>) -> bool {
-        let (handle, shard, start) = (&self.handle, self.handle.owner(slot), self.batch.out.len());
-        if !self.is_direct(slot)
-            || !handle.try_enter(shard)
-            || handle.core_of(shard).slots.is_open(slot)
-            || handle.core_of(shard).blocked.has_offers()
-        {
+        if !self.is_direct(slot) {
             return false;
         }
-        let (request, mut waits) = (
-            (
-                shard,
-                Scope::Slot,
-                Caller { database: self.database, ..self.caller() }.request(spec, slot, argv),
-            ),
-            false,
+        let handle = &self.handle;
+        let Ok(mut shard) = handle.enter_for(handle.owner(slot), Some(slot)) else { return false };
+        if shard.core.slots.is_open(slot) || shard.core.blocked.has_offers() {
+            return false;
+        }
+        let request = Caller { database: self.database, ..self.caller() }.request(spec, slot, argv);
+        let start = self.batch.out.len();
+        let mut waits = false;
+        let executed = command::execute(
+            &mut shard,
+            now,
+            Scope::Slot,
+            request,
+            Terms::default(),
+            &mut self.batch.out,
+            |wait| waits |= wait != CommitWait::None,
         );
-        let executed =
-            command::execute(handle, now, request, Terms::default(), &mut self.batch.out, |wait| {
-                waits |= wait != CommitWait::None
-            });
-        let is_done = executed.is_ok() && !waits && self.batch.out.len() <= handle.output_bytes_max();
+        let is_done =
+            executed.is_ok() && !waits && self.batch.out.len() <= handle.settings().output_bytes_max;
         if !is_done {
             self.batch.out.truncate(start);
         }
@@ -139,7 +140,7 @@ impl Connection {
             self.session.closing = true;
             return Err(Refusal::Answer(REMOVED.into()));
         }
-        if now.mono_ns < self.consistency(now).1 + self.handle.commit_timeout_ns() {
+        if now.mono_ns < self.consistency(now).1 + self.handle.settings().commit_timeout_ns {
             return Err(Refusal::Locked);
         }
         match spec.id {

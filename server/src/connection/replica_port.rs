@@ -101,7 +101,7 @@ impl Connection {
         if is_primary || would_overtake || !names_its_keys || !spec.flags.contains(Flags::READONLY) {
             return None;
         }
-        match self.run_on(now, (self.handle.owner(slot), Scope::Slot, slot), spec, argv) {
+        match self.run_on(now, self.handle.owner(slot), Scope::Slot, slot, spec, argv) {
             // The deadline is checked here, so that it ends in a relayed read and not in an error.
             Err(refusal) if self.may_wait(&refusal) => Some(Err(Refusal::Locked)),
             Err(refusal) if refusal.is_transient() => {

@@ -14,6 +14,7 @@ use carousel_shard::replication::progress::Holders;
 use carousel_shard::replication::quorum::effective;
 use futures::future::{OptionFuture, join, join_all};
 
+use super::blocking::Unserved;
 use super::input::Input;
 use super::serve::Connection;
 use crate::execute::blocking::deadline_ns;
@@ -36,10 +37,11 @@ async fn count_replicas(
     let marking = (0..handle.shard_count).map(ShardId).map(|shard| {
         let slots = slots.clone();
         handle.on_shard(shard, move |handle| {
-            let marks = slots.marks_on(&handle.core.borrow());
+            let shard = handle.enter_own();
+            let marks = slots.marks_on(&shard.core);
             // The marked records may have been deferred.
-            handle.end_batch();
-            (shard, Arc::new(marks))
+            shard.end_batch();
+            (shard.id, Arc::new(marks))
         })
     });
     let marks: Vec<_> =
@@ -49,7 +51,8 @@ async fn count_replicas(
         let asks = synced && polls.is_sync_due();
         let counting = marks.iter().cloned().map(|(shard, marks)| {
             handle.on_shard(shard, move |handle| {
-                let mut core = handle.core.borrow_mut();
+                let mut shard = handle.enter_own();
+                let core = &mut shard.core;
                 if asks {
                     core.peers().ask_to_sync(&marks);
                 }
@@ -87,7 +90,7 @@ impl Connection {
             _ if self.session.is_proxy && self.proxy.routes().has_old_peers && spec.id == CommandId::Wait => {
                 None
             }
-            wanted if self.handle.is_member() => Some(wanted),
+            wanted if self.handle.is_in_cluster() => Some(wanted),
             (local, _, timeout_ms) if spec.id == CommandId::WaitAof => Some((local, 0, timeout_ms)),
             wanted => Some(wanted).filter(|(_, replicas, _)| *replicas > 0),
         }
@@ -116,7 +119,7 @@ impl Connection {
             }
         };
         let is_met = async {
-            if !self.session.is_proxy || !handle.is_member() {
+            if !self.session.is_proxy || !handle.is_in_cluster() {
                 join(sync_here, count_replicas(handle, slots, wanted, is_aof, &count)).await;
                 return;
             }
@@ -133,7 +136,9 @@ impl Connection {
             .await;
         };
         let until_ns = deadline_ns(handle.now(), (timeout_ms > 0).then_some(timeout_ms));
-        self.block_until(command, is_met, until_ns, input).await?;
+        if let Err(Unserved::Failed(failure)) = self.block_until(command, is_met, until_ns, input).await {
+            return Err(failure);
+        }
         Ok(reply_of(self.session.version, |out| {
             if is_aof {
                 out.array(2);

@@ -13,7 +13,7 @@ use carousel_protocol::resp::{Argv, ReplyWriter};
 use carousel_protocol::{ShardId, SlotId};
 use carousel_shard::backup::slot_of_backup_request;
 use carousel_shard::command::{Caller, OwnedCommand, Scope};
-use carousel_shard::{CommitWait, Consistency, Refusal};
+use carousel_shard::{CommitWait, Consistency, Refusal, Request};
 use futures::FutureExt as _;
 
 use super::multi::is_never_queued;
@@ -134,7 +134,7 @@ impl Connection {
         if self.database.home().is_some() && !self.session.is_proxy && uses_database(spec, slot) {
             return self.run_unsharded_on_client_port(spec, argv);
         }
-        if self.handle.is_member() && !self.session.is_proxy && may_write(spec) {
+        if self.handle.is_in_cluster() && !self.session.is_proxy && may_write(spec) {
             self.written.note(slot);
         }
         match plan {
@@ -142,7 +142,7 @@ impl Connection {
             Plan::Data(Target::One(shard, Scope::Slot, slot))
                 if self.session.only_shard.is_none_or(|only| only == shard) =>
             {
-                self.run_on(now, (shard, Scope::Slot, slot), spec, argv)
+                self.run_on(now, shard, Scope::Slot, slot, spec, argv)
             }
             _ => self.run_plan(now, plan, spec, argv),
         }
@@ -174,7 +174,7 @@ impl Connection {
             }
             Plan::Copy(_) if self.copy_takes_steps(argv) => later(Task::Locked),
             Plan::Data(Target::One(shard, scope, slot)) | Plan::Copy(Target::One(shard, scope, slot)) => {
-                self.run_on(now, (shard, scope, slot), spec, argv)
+                self.run_on(now, shard, scope, slot, spec, argv)
             }
             Plan::Data(Target::All) => self.run_on_all(now, spec, argv),
             Plan::Data(Target::Several) | Plan::Copy(_) => {
@@ -198,16 +198,14 @@ impl Connection {
             Plan::Control if self.is_told_to_forget_itself(spec, argv) => self.reply(|out| out.ok()),
             Plan::Control if let Some(text) = self.shard_endpoint_refusal(spec, argv) => refused(text),
             Plan::Control => match slot_of_backup_request(spec, argv, self.view.shard_count) {
-                Some(Ok(slot)) => {
-                    self.run_on(now, (self.handle.owner(slot), Scope::Backup, slot), spec, argv)
-                }
+                Some(Ok(slot)) => self.run_on(now, self.handle.owner(slot), Scope::Backup, slot, spec, argv),
                 Some(Err(text)) => refused(text),
                 None => ControlRequest::parse(spec, argv)
                     .map_or_else(refused, |request| later(Task::Control(request))),
             },
             Plan::Reject(rejection) => self.reject(rejection, spec, argv),
             Plan::AnySlot(slot)
-                if let Some(redirection) = self.handle.core.borrow().config.redirect(slot) =>
+                if let Some(redirection) = self.handle.enter_own().core.config.redirect(slot) =>
             {
                 Err(redirection)
             }
@@ -225,18 +223,27 @@ impl Connection {
     pub(super) fn run_on(
         &mut self,
         now: Now,
-        (shard, scope, slot): (ShardId, Scope, SlotId),
+        shard: ShardId,
+        scope: Scope,
+        slot: SlotId,
         spec: &'static CommandSpec,
         argv: Argv<'_>,
     ) -> Flow {
-        let (request, start) =
-            ((shard, scope, self.caller().request(spec, slot, argv)), self.batch.out.len());
+        let request = self.caller().request(spec, slot, argv);
+        let start = self.batch.out.len();
         let terms = Terms { client: self.session.id, consistency: self.consistency(now), ..Terms::default() };
         // Nearly every reply waits for one thing at most, and that needs no allocation.
         let mut waits = (CommitWait::None, Vec::new());
         let wait = |wait| if waits.0 == CommitWait::None { waits.0 = wait } else { waits.1.push(wait) };
-        if let Err(refusal) = command::execute(&self.handle, now, request, terms, &mut self.batch.out, wait) {
-            return self.not_executed(now, (shard, scope, slot), (spec, argv), refusal);
+        let needs_primary = scope == Scope::Slot && !terms.consistency.0.reads_at_replicas;
+        let executed = match self.handle.enter_for(shard, needs_primary.then_some(slot)) {
+            Ok(mut shard) => {
+                command::execute(&mut shard, now, scope, request, terms, &mut self.batch.out, wait)
+            }
+            Err(refusal) => Err(refusal),
+        };
+        if let Err(refusal) = executed {
+            return self.not_executed(now, shard, scope, request, refusal);
         }
         self.batch.add_wait(shard, waits.0, start);
         waits.1.into_iter().for_each(|wait| self.batch.add_wait(shard, wait, start));
@@ -248,12 +255,13 @@ impl Connection {
     fn not_executed(
         &mut self,
         now: Now,
-        (shard, scope, slot): (ShardId, Scope, SlotId),
-        (spec, argv): (&'static CommandSpec, Argv<'_>),
+        shard: ShardId,
+        scope: Scope,
+        Request { spec, slot, argv, .. }: Request<'_>,
         refusal: Refusal,
     ) -> Flow {
         let handle = self.handle.clone();
-        let holder = || handle.try_enter(shard).then(|| handle.core_of(shard).holder_of(slot)).flatten();
+        let holder = || handle.try_enter(shard)?.core.holder_of(slot);
         match refusal {
             Refusal::Redirect(_) if malformed::has_no_keys(spec, argv) => {
                 malformed::reply(self.caller(), now, spec, argv, &mut self.batch.out);
@@ -272,7 +280,7 @@ impl Connection {
                 let mut backoff = handle.backoff();
                 while backoff.pause_for(last) {
                     let Some(next) = holder() else {
-                        return self.run_on(now, (shard, scope, slot), spec, argv);
+                        return self.run_on(now, shard, scope, slot, spec, argv);
                     };
                     last = next;
                 }
@@ -314,7 +322,7 @@ impl Connection {
         };
         let start = self.batch.out.len();
         let (result, waits) =
-            (transaction.execute((spec, argv), target, &mut self.batch.out), transaction.finish());
+            (transaction.execute(spec, argv, target, &mut self.batch.out), transaction.finish());
         result.map(|()| self.replied(waits, may_write(spec), start))
     }
 
@@ -333,13 +341,13 @@ impl Connection {
         if self.view.shard_count > 1 && self.session.only_shard.is_none() {
             return self.run_as_transaction(now, Target::All, spec, argv);
         }
-        self.run_on(now, (self.handle.id, Scope::Shard, self.view.own_slot), spec, argv)
+        self.run_on(now, self.handle.id, Scope::Shard, self.view.own_slot, spec, argv)
     }
 
     /// Assumes so if the key's shard is busy.
     fn copy_takes_steps(&self, argv: Argv<'_>) -> bool {
         let (key, shard) = (argv.get(1), self.handle.owner(carousel_protocol::key_slot(argv.get(1))));
-        !self.handle.try_enter(shard) || takes_steps(&self.handle.core_of(shard), self.session.database, key)
+        self.handle.try_enter(shard).is_none_or(|shard| takes_steps(&shard.core, self.session.database, key))
     }
 
     /// A command that needs only the connection and what the node publishes.

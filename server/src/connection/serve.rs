@@ -1,6 +1,5 @@
 //! The loop of one connection.
 
-use std::cell::Cell;
 use std::future::{Future, poll_fn};
 use std::ops::ControlFlow;
 use std::os::fd::{AsFd as _, AsRawFd as _};
@@ -153,7 +152,7 @@ async fn serve_requests(connection: &mut Connection, input: &mut Input) {
 }
 
 fn parser_limits(handle: &ShardHandle) -> Limits {
-    Limits { bulk_bytes_max: handle.bulk_bytes_max(), ..Limits::default() }
+    Limits { bulk_bytes_max: handle.settings().bulk_bytes_max, ..Limits::default() }
 }
 
 pub(super) struct Connection {
@@ -198,8 +197,6 @@ pub(super) struct Connection {
     pub(super) input_since_ns: Option<u64>,
     /// Its last batch has published to other nodes.
     pub(super) is_publisher: bool,
-    /// `CLIENT UNBLOCK` has ended its last wait.
-    pub(super) was_unblocked: Cell<bool>,
     /// For `WAIT`, in a cluster.
     pub(super) written: WrittenSlots,
     pub(super) placement: Placement,
@@ -238,7 +235,6 @@ impl Connection {
             lacks_map: false,
             input_since_ns: None,
             is_publisher: false,
-            was_unblocked: Cell::new(false),
             written: WrittenSlots::default(),
             placement: Placement::default(),
             departure: None,
@@ -259,7 +255,7 @@ impl Connection {
         }
         self.done = 0;
         if input.capacity() - input.len() < self.read_size {
-            let bytes_max = self.handle.input_bytes_max().saturating_sub(self.window.begun_bytes());
+            let bytes_max = self.handle.settings().input_bytes_max.saturating_sub(self.window.begun_bytes());
             let room = more.min(bytes_max.saturating_sub(input.len()));
             let room = room.clamp(self.read_size, limits::READ_BYTES_MAX.max(input.len()));
             grow(&mut input, room, bytes_max);
@@ -279,7 +275,7 @@ impl Connection {
     /// Grows the argument list of a long request for the arguments that `bytes` more input may contain.
     #[cold]
     fn grow_list(&mut self, bytes: usize) {
-        let bytes_max = self.handle.input_bytes_max().saturating_sub(self.input.len());
+        let bytes_max = self.handle.settings().input_bytes_max.saturating_sub(self.input.len());
         grow(self.window.begun(), bytes / ARG_BYTES_MIN + 1, bytes_max);
     }
 
@@ -351,10 +347,10 @@ impl Connection {
         }
         // With several shards, each request has done this for its own.
         if self.view.shard_count == 1 {
-            self.handle.end_batch();
+            self.handle.enter_own().end_batch();
         }
         self.outbox.seal(&mut self.batch);
-        self.handle.core.let_go();
+        self.handle.release_mutex();
         pause
     }
 
@@ -365,7 +361,7 @@ impl Connection {
         parser: &mut RequestParser,
         window: &mut Window,
     ) -> Pause {
-        self.meter.begin(now.mono_ns, self.handle.timing());
+        self.meter.begin(now.mono_ns, self.handle.settings().timing);
         loop {
             self.refresh_hooks(now);
             parser.set_authenticated(self.caller().user.is_some());

@@ -15,6 +15,7 @@ use crate::execute::exec::{Exec, NotNow, refusal_of_exec};
 use crate::execute::{error_reply, key_slots, reply_of};
 use crate::plan::{CROSS_SLOT, may_write};
 use crate::remote::RemoteWatch;
+use crate::worker::ShardGuard;
 
 const ABORTED: &str = "EXECABORT Transaction discarded because of previous errors.";
 
@@ -42,9 +43,9 @@ impl Connection {
 
     /// Any shard knows, but the slot's own is needed next.
     fn redirection_of(&self, slot: SlotId) -> Option<Refusal> {
-        let handle = Some(&self.handle).filter(|handle| handle.is_member())?;
+        let handle = Some(&self.handle).filter(|handle| handle.is_in_cluster())?;
         match handle.enter_for(handle.owner(slot), Some(slot)) {
-            Ok(()) => handle.core_of(handle.owner(slot)).config.redirect(slot),
+            Ok(shard) => shard.core.config.redirect(slot),
             Err(refusal) => Some(refusal).filter(|refusal| !refusal.waits()),
         }
     }
@@ -95,10 +96,13 @@ impl Connection {
             return self.reply(|out| out.ok());
         }
         for (n, key) in new.iter().enumerate() {
-            if self.session.is_proxy || !self.handle.try_enter(self.handle.owner(key.0)) {
+            if !self.session.is_proxy
+                && let Some(mut shard) = self.handle.try_enter(self.handle.owner(key.0))
+            {
+                self.watch_key(&mut shard, now, key);
+            } else {
                 return later(Task::Watch(new[n..].to_vec()));
             }
-            self.watch_key(now, key);
         }
         self.reply(|out| out.ok())
     }
@@ -144,18 +148,17 @@ impl Connection {
         }
     }
 
-    fn watch_key(&self, now: Now, key: &KeyPlace) {
-        let shard = self.handle.owner(key.0);
-        self.handle.core_of(shard).watch(now, std::slice::from_ref(key), self.multi.dirty_flag());
-        self.handle.leave(shard);
+    fn watch_key(&self, shard: &mut ShardGuard<'_>, now: Now, key: &KeyPlace) {
+        shard.core.watch(now, std::slice::from_ref(key), self.multi.dirty_flag());
+        shard.end_batch();
     }
 
     /// Watches keys whose shards are busy or on other nodes.
     pub(super) async fn watch_later(&mut self, new: Vec<KeyPlace>) -> Vec<u8> {
         if !self.session.is_proxy {
             for key in &new {
-                self.handle.enter(self.handle.owner(key.0)).await;
-                self.watch_key(self.handle.now(), key);
+                let mut shard = self.handle.enter_when_free(self.handle.owner(key.0)).await;
+                self.watch_key(&mut shard, self.handle.now(), key);
             }
         } else if let Err(text) =
             self.multi.remote.get_or_insert_with(|| RemoteWatch::new(&self.proxy)).add(new).await

@@ -191,10 +191,10 @@ impl Window {
         if let [Ahead { spec: Some(spec), slot: Some(slot), .. }] = self.requests[..] {
             // With one request, deeper prefetching would only move the wait.
             let slot = database.home().unwrap_or(slot);
-            if let Some(core) = handle.core_if_free(handle.owner(slot)) {
-                core.prefetch_slot(slot, database);
-                if handle.is_member() && may_write(spec) {
-                    core.slots.prefetch_write(slot);
+            if let Some(shard) = handle.enter_if_free(handle.owner(slot)) {
+                shard.core.prefetch_slot(slot, database);
+                if shard.is_member() && may_write(spec) {
+                    shard.core.slots.prefetch_write(slot);
                 }
             }
             return;
@@ -215,7 +215,7 @@ impl Window {
                 left & (0..).zip(shards).fold(0, |bits, (n, of)| bits | u32::from(of == shard) << n);
             left &= !own;
             // One key is not worth a mutex.
-            let Some(core) = (own.count_ones() > 1).then(|| handle.core_if_free(shard)).flatten() else {
+            let Some(shard) = (own.count_ones() > 1).then(|| handle.enter_if_free(shard)).flatten() else {
                 continue;
             };
             self.keys.clear();
@@ -231,16 +231,16 @@ impl Window {
                     written[writes] = database.home().unwrap_or(slot);
                     writes += usize::from(may_write(spec));
                     let argv = Argv::new(&input[start..end], &self.args[n]);
-                    self.keys.push(core.tables.key_at(
+                    self.keys.push(shard.core.tables.key_at(
                         database.home().unwrap_or(slot),
                         database,
                         argv.get(key),
                     ));
                 }
             }
-            core.prefetch(&self.keys);
-            if handle.is_member() && database.home().is_none() {
-                core.slots.prefetch_led(written[..writes].iter().copied());
+            shard.core.prefetch(&self.keys);
+            if shard.is_member() && database.home().is_none() {
+                shard.core.slots.prefetch_led(written[..writes].iter().copied());
             }
         }
     }

@@ -13,6 +13,7 @@ use carousel_shard::Refusal;
 use carousel_shard::command::{OwnedCommand, Scope};
 use futures::future::LocalBoxFuture;
 
+use super::blocking::Answer;
 use super::input::Input;
 use super::outbox::Outbox;
 use super::remote_exec::Part;
@@ -135,7 +136,8 @@ impl Connection {
         input: &mut Input,
     ) -> Result<Executed, Failure> {
         let (handle, caller, begun) = (&self.handle.clone(), self.caller(), self.handle.now());
-        let mut poll_gone = |context: &mut Context<'_>| input.poll_gone(context, handle.input_bytes_max());
+        let mut poll_gone =
+            |context: &mut Context<'_>| input.poll_gone(context, handle.settings().input_bytes_max);
         let (alone, mut is_saved) = (|reply| (reply, Waits::new()), false);
         let timed = |executed: Executed| (executed, handle.now().mono_ns - begun.mono_ns);
         let (executed, ns) = match task {
@@ -146,9 +148,12 @@ impl Connection {
             Task::AtOwner(shard, scope, slot) => {
                 match execute_at_owner(
                     handle,
-                    (caller, self.consistency(begun)),
+                    caller,
+                    self.consistency(begun),
                     command.clone(),
-                    (shard, scope, slot),
+                    shard,
+                    scope,
+                    slot,
                 )
                 .await
                 {
@@ -170,7 +175,13 @@ impl Connection {
             }
             Task::Watch(new) => (alone(self.watch_later(new).await), 0),
             Task::Block(until_ns, wait) => {
-                (self.execute_blocking(command, (until_ns, wait), input).await?, 0)
+                match self.execute_blocking(command, until_ns, wait, input).await? {
+                    Answer::Ready(executed) => (executed, 0),
+                    Answer::Relayed(id) => {
+                        self.batch.add_relayed(id);
+                        (Executed::default(), 0)
+                    }
+                }
             }
             Task::EachShard(target) => {
                 timed(alone(each_shard::execute(handle, caller, command, target).await?))

@@ -25,7 +25,7 @@ use super::command::Terms;
 use super::footprint::Footprint;
 use super::transaction::Transaction;
 use super::{Executed, command, reply_of};
-use crate::worker::{ShardHandle, Wakeup, waits_on};
+use crate::worker::{KeptShard, ShardHandle, Wakeup, waits_on};
 
 /// A command that was delayed for at most this long, by locks or earlier requests, counts as executed on arrival.
 pub(crate) const AT_ONCE_NS: u64 = 10_000_000;
@@ -73,33 +73,39 @@ pub(crate) enum Began {
 /// As [`command::execute`].
 pub(crate) fn try_begin(
     handle: &Rc<ShardHandle>,
-    (caller, claim): (Caller, &Claim),
+    caller: Caller,
+    claim: &Claim,
     command: &OwnedCommand,
-    (scope, slot): (Scope, SlotId),
+    scope: Scope,
+    slot: SlotId,
     mut stamp: Option<Stamp>,
 ) -> Result<Began, Refusal> {
-    let (shard, mut reply, mut waits) = (handle.owner(slot), Vec::new(), Vec::new());
+    let mut shard = handle.enter_for(handle.owner(slot), (scope == Scope::Slot).then_some(slot))?;
+    let (mut reply, mut waits) = (Vec::new(), Vec::new());
     let later = stamp.clone();
     let terms = Terms { client: caller.client, stamp: stamp.as_mut(), ..Terms::default() };
-    let request = (shard, scope, caller.request(command.spec, slot, command.argv()));
-    let executed =
-        command::execute(handle, handle.now(), request, terms, &mut reply, |wait| waits.push(wait));
-    if shard == handle.id {
-        handle.end_batch();
-    }
+    let request = caller.request(command.spec, slot, command.argv());
+    let executed = command::execute(&mut shard, handle.now(), scope, request, terms, &mut reply, |wait| {
+        waits.push(wait)
+    });
+    shard.end_batch();
     executed?;
     if !must_wait(command.spec, &reply, caller.version) {
-        return Ok(Began::Served((reply, waits_on(shard, waits))));
+        return Ok(Began::Served((reply, waits_on(shard.id, waits))));
     }
+    let kept = KeptShard::new(handle, shard);
     let wait = Wait::new(handle, claim, command, caller.version);
-    later.into_iter().for_each(|stamp| handle.core_of(shard).blocked.set_stamp(wait.id, stamp));
+    if let Some(stamp) = later {
+        kept.enter().core.blocked.set_stamp(wait.id, stamp);
+    }
     Ok(Began::Blocked(wait))
 }
 
 /// As [`try_begin`], under the locks of the command's slots. `None` if the client has left during the wait for them.
 pub(crate) async fn begin(
     handle: &Rc<ShardHandle>,
-    (caller, claim): (Caller, &Claim),
+    caller: Caller,
+    claim: &Claim,
     command: &OwnedCommand,
     is_gone: impl Fn() -> bool,
 ) -> Result<Option<Began>, Refusal> {
@@ -126,7 +132,7 @@ pub(crate) struct Wait {
 }
 
 impl Wait {
-    /// Nothing may have changed the keys since the command found nothing.
+    /// The caller has kept the keys' shard, or has had their slots locked, since the command found nothing.
     fn new(handle: &Rc<ShardHandle>, claim: &Claim, command: &OwnedCommand, version: Version) -> Self {
         static LAST_ID: AtomicU64 = AtomicU64::new(0);
         let (argv, owner) = (command.argv(), |key: &[u8]| handle.owner(command.database.slot_of(key)));
@@ -140,8 +146,7 @@ impl Wait {
         for &shard in &shards {
             let request =
                 if whole.is_some() { command.waiting_on(|key| owner(key) == shard) } else { command.clone() };
-            handle.block(
-                shard,
+            handle.enter(shard).block(
                 Waiter { connection: id, claim: claim.clone(), request, whole: whole.clone(), version },
                 wakeup.clone(),
             );
@@ -152,17 +157,17 @@ impl Wait {
     /// Waits on this thread's shard for an [offer](carousel_shard::view::Blocking::await_ready). `id` is a random number of the client's node.
     pub(crate) fn for_offer(
         handle: &Rc<ShardHandle>,
-        (node, id): (Option<NodeId>, u64),
+        node: Option<NodeId>,
+        id: u64,
         claim: Claim,
         request: OwnedCommand,
     ) -> Self {
         let (wakeup, wakeups) = unbounded();
-        handle.await_ready(
+        handle.enter_own().await_ready(
             Waiter { connection: id, claim: claim.clone(), request, whole: None, version: Version::Resp2 },
             node,
             wakeup,
         );
-        handle.end_batch();
         Self {
             handle: handle.clone(),
             id,
@@ -182,8 +187,7 @@ impl Wait {
             (Either::Left((wakeup, _)), _) => wakeup,
             // The reply depends on the slot's state and waits for its commit, so the shard makes it.
             (Either::Right((_, wakeup)), Some(&shard)) if self.is_coordination => {
-                self.handle.enter(shard).await;
-                self.handle.time_out(shard, self.id);
+                self.handle.enter_when_free(shard).await.time_out(self.id);
                 wakeup.await
             }
             (Either::Right(_), _) if self.claim.take() => None,

@@ -15,7 +15,7 @@ use super::observe::{Seen, note_flush};
 use super::transaction::{Transaction, is_brief};
 use super::{Executed, Failure, Parking, copy};
 use crate::plan::may_write;
-use crate::worker::{ShardHandle, waits_on};
+use crate::worker::{ShardGuard, ShardHandle, waits_on};
 
 /// What a command must respect, beside the state of its slot.
 #[derive(Default)]
@@ -24,42 +24,40 @@ pub(crate) struct Terms<'a> {
     pub(crate) client: u64,
     /// The client's quorums, and a time by which the command had arrived.
     pub(crate) consistency: (Consistency, u64),
-    /// That of a relayed write.
+    /// Identifies a relayed write, so that a retry takes effect once.
     pub(crate) stamp: Option<&'a mut Stamp>,
     /// See [`carousel_shard::blocking::Blocked::would_overtake`].
     pub(crate) waiter: Option<u64>,
 }
 
-/// Executes a command under its shard's mutex, appends its reply, and gives `wait` what that waits for.
+/// Executes a command, appends its reply, and gives `wait` what that waits for.
 ///
 /// # Errors
 /// Nothing was executed. [`Refusal::NotAlone`] also means that the command is too slow for another thread's shard. If the refusal
 /// waits, [`ShardHandle::woken`] completes when it is worth trying again.
 #[inline]
 pub(crate) fn execute(
-    handle: &ShardHandle,
+    shard: &mut ShardGuard<'_>,
     now: Now,
-    (shard, scope, request): (ShardId, Scope, Request<'_>),
+    scope: Scope,
+    request: Request<'_>,
     terms: Terms<'_>,
     out: &mut Vec<u8>,
     wait: impl FnMut(CommitWait),
 ) -> Result<(), Refusal> {
     let Terms { client, consistency, stamp, waiter } = terms;
-    if shard != handle.id {
-        handle.enter_for(
-            shard,
-            (scope == Scope::Slot && !consistency.0.reads_at_replicas).then_some(request.slot),
-        )?;
+    let handle = shard.handle;
+    if !shard.is_own() {
         // A pause may have begun since the caller checked. It has then checked the other shard, but not yet this thread's.
         if may_write(request.spec) && handle.is_paused(now) {
             return Err(Refusal::Locked);
         }
-        if !may_visit(handle, shard, (request.spec, request.argv, request.database)) {
+        if !may_visit(shard, (request.spec, request.argv, request.database)) {
             return Err(Refusal::NotAlone);
         }
     }
-    let reserve_log = |bytes| handle.reserve_log_of(shard, bytes);
-    let result = handle.core_of(shard).on_behalf_of(client, |core| {
+    let (core, log) = shard.core_and_log();
+    let result = core.on_behalf_of(client, |core| {
         if core.blocked.has_offers()
             && core.blocked.would_overtake(
                 &core.tables,
@@ -72,43 +70,51 @@ pub(crate) fn execute(
             return Ok(());
         }
         core.with_stamp(request.slot, stamp, |core| {
-            core.execute_in(now, (scope, request), consistency, out, reserve_log, wait)
+            core.execute_in(now, (scope, request), consistency, out, |bytes| log.reserve(bytes), wait)
         })
     });
     match &result {
         Ok(()) => note_flush(handle, request.spec),
-        Err(refusal) if refusal.waits() => handle.await_news_of(shard),
+        Err(refusal) if refusal.waits() => shard.await_news(),
         Err(_) => {}
     }
     // With one shard, the caller does this once for its batch.
     if handle.shard_count > 1 {
-        handle.leave(shard);
+        shard.end_batch();
     }
     result
 }
 
-/// Whether this thread may execute a command on another thread's shard, whose mutex it has. A slow one would stall both threads.
+/// Whether this thread may execute a command on another thread's shard. A slow one would stall both threads.
 #[inline]
-pub(crate) fn may_visit(handle: &ShardHandle, shard: ShardId, (spec, argv, database): Seen<'_>) -> bool {
-    !(matches!(spec.place, Place::AllShards | Place::Slot | Place::Control) && handle.has_other_members())
-        && is_brief(handle, shard, database, spec, argv)
+pub(crate) fn may_visit(shard: &ShardGuard<'_>, (spec, argv, database): Seen<'_>) -> bool {
+    !(matches!(spec.place, Place::AllShards | Place::Slot | Place::Control)
+        && shard.handle.has_other_members())
+        && is_brief(shard, database, spec, argv)
 }
 
 /// Executes a command on its shard's own thread, as soon as its slot allows. Also returns the nanoseconds that it took there.
 pub(crate) async fn execute_at_owner(
     handle: &Rc<ShardHandle>,
-    (caller, consistency): (Caller, (Consistency, u64)),
+    caller: Caller,
+    consistency: (Consistency, u64),
     command: OwnedCommand,
-    (shard, scope, slot): (ShardId, Scope, SlotId),
+    shard: ShardId,
+    scope: Scope,
+    slot: SlotId,
 ) -> Result<(Executed, u64), Failure> {
     let there = async move |handle: Rc<ShardHandle>| {
         let (mut out, mut waits, mut parking) = (Vec::new(), Vec::new(), Parking::default());
         loop {
-            let (now, terms) =
-                (handle.now(), Terms { client: caller.client, consistency, ..Terms::default() });
-            let request = (shard, scope, caller.request(command.spec, slot, command.argv()));
+            let now = handle.now();
+            let terms = Terms { client: caller.client, consistency, ..Terms::default() };
+            let request = caller.request(command.spec, slot, command.argv());
             if !(may_write(command.spec) && handle.is_paused(now)) {
-                match execute(&handle, now, request, terms, &mut out, |wait| waits.push(wait)) {
+                let executed =
+                    execute(&mut handle.enter_own(), now, scope, request, terms, &mut out, |wait| {
+                        waits.push(wait)
+                    });
+                match executed {
                     Ok(()) => return Ok(((out, waits_on(shard, waits)), handle.now().mono_ns - now.mono_ns)),
                     Err(Refusal::NotAlone) => {
                         return Box::pin(execute_locked(&handle, caller, &command)).await;

@@ -67,10 +67,8 @@ pub(crate) async fn compute(
     fetch: Fetch,
 ) -> (Computed, Tentative) {
     count_copies(handle, &computation.commands, computation.copied_bytes());
-    let (mut workspace, map) = (
-        handle.core.borrow_mut().transactions().workspace(handle.now(), &mut computation),
-        handle.node.map(),
-    );
+    let (mut workspace, map) =
+        (handle.enter_own().core.transactions().workspace(handle.now(), &mut computation), handle.node.map());
     // The copies come from the slots of the keys' names. After a change of the mode, the keys are not there.
     let modes = &map.state.databases;
     let has_changed = |database: &Database| modes.route(*database) != *database;
@@ -90,7 +88,7 @@ pub(crate) async fn compute(
     let keep = |context: &mut Context, command, (out, _): (&mut Vec<u8>, usize), spent_ns| {
         reply_bytes += out.len();
         if let Keyspace::Copied(copies) = &mut context.keyspace
-            && reply_bytes > handle.output_bytes_max()
+            && reply_bytes > handle.settings().output_bytes_max
         {
             copies.workspace.refuse(REPLIES_TOO_LONG);
         }

@@ -82,7 +82,7 @@ async fn copy(
     }
     for (slot, payload) in &changes {
         let need = Need { log_bytes: payload.len(), ..Need::default() };
-        need.reserve(&transaction.handle, transaction.handle.owner(*slot), true)?;
+        need.reserve(&mut transaction.handle.enter(transaction.handle.owner(*slot)), true)?;
     }
     changes.iter().for_each(|(slot, payload)| change(transaction, *slot, payload));
     for event in events {
@@ -119,9 +119,12 @@ fn on_stand_ins(
     command: &OwnedCommand,
 ) -> (Vec<u8>, EffectSink, Vec<KeyEvent>) {
     let (handle, now, argv) = (transaction.handle.clone(), transaction.now, command.argv());
-    let mut tables = Tables::for_copies(KeyHasher::new(handle.core.borrow().tables.hasher().hash(b"copies")));
+    let mut tables =
+        Tables::for_copies(KeyHasher::new(handle.enter_own().core.tables.hasher().hash(b"copies")));
     for key in [argv.get(1), argv.get(2)] {
-        let (slot, core) = (key_slot(key), handle.core_of(handle.owner(key_slot(key))));
+        let slot = key_slot(key);
+        let entered = handle.enter(handle.owner(slot));
+        let core = &entered.core;
         // `COPY` can name a second database.
         for (database, _) in core.tables.tables_of(slot) {
             if let Some(entry) = core.tables.peek(core.tables.key_at(slot, database, key), key, now.unix_ms) {
@@ -144,7 +147,7 @@ fn on_stand_ins(
         slot: key_slot(argv.get(1)),
         database: command.database,
         database_count: handle.node.settings().databases,
-        value_bytes_max: handle.bulk_bytes_max(),
+        value_bytes_max: handle.settings().bulk_bytes_max,
         owned: &|_| true,
         room: LogRoom::new(&|_| Ok(())),
         is_alone: true,
@@ -160,17 +163,19 @@ async fn grow(transaction: &mut Transaction, source: &KeyPlace, place: &KeyPlace
     let ([from, to], mut next) = ([source.0, place.0].map(|slot| handle.owner(slot)), None);
     loop {
         // The source is gone only if its slot has changed its primary.
-        let piece = piece_of(&handle.core_of(from), source, next, place);
+        let piece = piece_of(&handle.enter(from).core, source, next, place);
         let (piece, behind) = piece.ok_or_else(|| Refusal::Unavailable(TRY_AGAIN.into()))?;
         if !transaction.has_begun {
             // It holds its locks, so it cannot wait for evictions.
             handle
-                .make_room_on(to, handle.now(), &[place.0])
+                .enter(to)
+                .make_room(handle.now(), &[place.0])
                 .or_else(|refusal| if refusal.waits() { Ok(()) } else { Err(refusal) })?;
         }
         // Also reserve space for the effects that follow the last piece.
         let log_bytes = piece.len() + 4 * (source.2.len() + place.2.len()) + limits::COPY_STEP_BYTES;
-        Need { log_bytes, grows: true, flushes: false }.reserve(&handle, to, transaction.has_begun)?;
+        Need { log_bytes, grows: true, flushes: false }
+            .reserve(&mut handle.enter(to), transaction.has_begun)?;
         change(transaction, place.0, &piece);
         transaction.yield_now().await;
         next = behind;
@@ -182,9 +187,10 @@ async fn grow(transaction: &mut Transaction, source: &KeyPlace, place: &KeyPlace
 
 /// An unused key name in that slot and database. It need not hash to that slot, because it is gone before the unlock.
 fn unused_place(transaction: &Transaction, (slot, database, near): KeyPlace) -> KeyPlace {
-    let core = transaction.handle.core_of(transaction.handle.owner(slot));
+    let entered = transaction.handle.enter(transaction.handle.owner(slot));
+    let core = &entered.core;
     let names = (0u32..).map(|number| partial_copy_name(&near, number));
-    let mut unused = names.filter(|name| entry_of(&core, slot, database, name).is_none());
+    let mut unused = names.filter(|name| entry_of(core, slot, database, name).is_none());
     (slot, database, unused.next().expect("a table has fewer keys than there are names").into())
 }
 

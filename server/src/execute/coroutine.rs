@@ -11,6 +11,8 @@ use std::task::{Context, Poll, Waker};
 use corosensei::stack::DefaultStack;
 use corosensei::{Coroutine, CoroutineResult, Yielder};
 
+use crate::worker::ShardHandle;
+
 /// Address space only: pages are mapped when they are first used.
 const STACK_BYTES: usize = 8 << 20;
 
@@ -41,13 +43,23 @@ impl Stack {
     }
 
     /// Runs `work` on this stack, and gives the stack back with the result.
-    pub(crate) async fn run<T: 'static>(self, work: impl FnOnce(Suspender<'_>) -> T + 'static) -> (T, Self) {
+    ///
+    /// # Panics
+    /// If it waits while it holds a shard.
+    pub(crate) async fn run<T: 'static>(
+        self,
+        handle: &ShardHandle,
+        work: impl FnOnce(Suspender<'_>) -> T + 'static,
+    ) -> (T, Self) {
         // If the task is dropped, the process is ending. Leak the coroutine then: Lua's frames cannot be unwound.
         let mut coroutine = ManuallyDrop::new(Coroutine::with_stack(self.0, |yielder, waker| {
             work(Suspender { yielder, waker })
         }));
         let resume = |context: &mut Context<'_>| match coroutine.resume(context.waker().clone()) {
-            CoroutineResult::Yield(()) => Poll::Pending,
+            CoroutineResult::Yield(()) => {
+                handle.assert_outside_shards();
+                Poll::Pending
+            }
             CoroutineResult::Return(result) => Poll::Ready(result),
         };
         let result = poll_fn(resume).await;

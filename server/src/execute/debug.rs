@@ -46,7 +46,7 @@ async fn populate(
     let count = number(&args[0])?;
     let prefix = args.get(1).map_or(&b"key"[..], Vec::as_slice);
     let size = args.get(2).map(number).transpose()?.unwrap_or(0);
-    if size > handle.bulk_bytes_max() {
+    if size > handle.settings().bulk_bytes_max {
         return Err(Failure::error("ERR string exceeds maximum allowed size (proto-max-bulk-len)"));
     }
     if !handle.may_cross_slots() {

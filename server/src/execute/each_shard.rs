@@ -16,7 +16,7 @@ use futures::future::{join_all, select};
 
 use super::{Failure, Footprint, Transaction, reply_of};
 use crate::plan::Target;
-use crate::worker::{ShardHandle, waits_on};
+use crate::worker::{LogSpace, ShardHandle, waits_on};
 
 /// Executes a command whose plan is `EachShard`.
 pub(crate) async fn execute(
@@ -76,18 +76,23 @@ async fn read(
 ) -> Result<Part, Failure> {
     let command = command.clone();
     let read = async move |handle: Rc<ShardHandle>| {
-        let execute = |core: &mut Shard| {
-            let (reserve_log, mut out) = (|bytes| handle.reserve_log(bytes), Vec::new());
-            let waits = command.execute(core, handle.now(), caller.version, &mut out, &reserve_log)?;
+        let execute = |core: &mut Shard, log: &LogSpace<'_>| {
+            let mut out = Vec::new();
+            let waits =
+                command.execute(core, handle.now(), caller.version, &mut out, &|bytes| log.reserve(bytes))?;
             Ok((Part::new(core, &command, out), waits_on(shard, waits)))
         };
-        let executed = execute(&mut handle.core.borrow_mut());
+        let executed = {
+            let mut shard = handle.enter_own();
+            let (core, log) = shard.core_and_log();
+            execute(core, &log)
+        };
         if !matches!(executed, Err(Refusal::Locked)) {
             return executed;
         }
         let footprint = Footprint::of_shards([shard].into_iter()).with_locks();
         let mut transaction = Transaction::begin(&handle, caller, footprint).await?;
-        let (executed, waits) = (transaction.act(shard, execute), transaction.finish());
+        let (executed, waits) = (transaction.act_with_log(shard, execute), transaction.finish());
         executed.map(|(part, _)| (part, waits))
     };
     let (part, waits) = handle.run_on(shard, read).await??;

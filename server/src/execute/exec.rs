@@ -28,7 +28,7 @@ use super::session::{detached_session, execute_in_session};
 use super::transaction::Transaction;
 use super::{Executed, Failure, caller, copy, each_shard, error_reply, migrate, script, view};
 use crate::plan::{CROSS_SLOT, Plan, Target, View, is_script, is_write, may_write, route_owned};
-use crate::worker::{ShardHandle, Waits};
+use crate::worker::{ShardGuard, ShardHandle, Waits};
 
 const EXEC_REPLIES_TOO_LONG: &str =
     "LIMIT The command was executed, but the replies of this transaction already have 256 MiB";
@@ -121,12 +121,14 @@ impl Exec {
     /// its mutex from the first command to the last.
     fn other_thread(&self, handle: &ShardHandle) -> Option<ShardId> {
         self.owner.filter(|owner| {
-            let is_brief =
-                |(command, plan): &(_, Plan)| !needs_locks(*plan) && may_visit(handle, *owner, seen(command));
+            let is_brief = |shard: ShardGuard<'_>| {
+                self.steps
+                    .iter()
+                    .all(|(command, plan)| !needs_locks(*plan) && may_visit(&shard, seen(command)))
+            };
             *owner != handle.id
                 && !(self.footprint.only_shard(handle).is_some()
-                    && handle.try_enter(*owner)
-                    && self.steps.iter().all(is_brief))
+                    && handle.try_enter(*owner).is_some_and(is_brief))
         })
     }
 
@@ -257,7 +259,7 @@ pub(crate) async fn execute_relayed(
         if is_exec {
             end_step(context, command, (out, at), spent_ns);
         }
-        if out.len() > handle.output_bytes_max() {
+        if out.len() > handle.settings().output_bytes_max {
             out.splice(at.., error_reply(REPLY_TOO_LONG));
         }
     };
@@ -320,7 +322,7 @@ pub(super) async fn run_steps(
                 context.observer.show(handle, seen(&command), false);
                 match Program::find(handle, spec, argv) {
                     Ok(program) => {
-                        (context, command) = script::run(context, (program, command), slot, out).await
+                        (context, command) = script::run(context, program, command, slot, out).await
                     }
                     Err(text) => out.extend(error_reply(&text)),
                 }
@@ -332,7 +334,7 @@ pub(super) async fn run_steps(
                 out.extend(Box::pin(copy::in_steps(context.transaction(), &command)).await);
             }
             (_, Some(target), _) => {
-                if let Err(refusal) = context.transaction().execute((spec, argv), target, out) {
+                if let Err(refusal) = context.transaction().execute(spec, argv, target, out) {
                     out.extend(error_reply(&refusal.into_text_for(context.caller.is_tls)));
                 }
             }
@@ -372,9 +374,9 @@ fn end_step(
     spent_ns: u64,
 ) {
     observer.ran(handle, seen(&command), &out[at..], Some(spent_ns));
-    if at > handle.output_bytes_max() {
+    if at > handle.settings().output_bytes_max {
         out.truncate(at);
-    } else if at > carousel_commands::limits::REPEATED_BYTES_MAX && !handle.has_hard_output_limit() {
+    } else if at > carousel_commands::limits::REPEATED_BYTES_MAX && !handle.settings().has_hard_output_limit {
         out.splice(at.., error_reply(EXEC_REPLIES_TOO_LONG));
     }
 }

@@ -9,7 +9,7 @@ use carousel_shard::command::OwnedCommand;
 use carousel_shard::{LockRequest, Refusal};
 
 use crate::plan::{is_script, is_write, may_write, uses_all_slots};
-use crate::worker::ShardHandle;
+use crate::worker::{ShardGuard, ShardHandle};
 
 /// Log space that every write reserves for results that are longer than its arguments. Longer results reserve their own.
 pub(super) const RESULT_BYTES_RESERVED: usize = 4096;
@@ -127,21 +127,17 @@ impl Need {
 
     /// Checks that a shard has the log space. A transaction that `has_begun` may use the log's reserve, because a part of it
     /// would be worse than all.
-    pub(super) fn reserve(
-        self,
-        handle: &ShardHandle,
-        shard: ShardId,
-        has_begun: bool,
-    ) -> Result<(), Refusal> {
-        let mut core = handle.core_of(shard);
+    pub(super) fn reserve(self, shard: &mut ShardGuard<'_>, has_begun: bool) -> Result<(), Refusal> {
+        let handle = shard.handle;
+        let (core, log) = shard.core_and_log();
         if self.flushes {
             core.admit_flush(handle.now())?;
             core.control().pause_hand_overs(handle.now());
         }
         let bytes = core.turn_log_bytes() + self.log_bytes + RESULT_BYTES_RESERVED;
         match has_begun {
-            true => handle.reserve_log_within(shard, bytes),
-            false => handle.reserve_log_of(shard, bytes + core.config.log_bytes_left(self.grows)),
+            true => log.reserve_within(bytes),
+            false => log.reserve(bytes + core.config.log_bytes_left(self.grows)),
         }
         .map_err(Refusal::of_log)
     }

@@ -95,7 +95,8 @@ fn is_any_there(Transaction { handle, now, .. }: &Transaction, command: &OwnedCo
     let argv = command.argv();
     command.spec.key_indices(argv).map(|index| (argv.get(index), key_slot(argv.get(index)))).any(
         |(key, slot)| {
-            let tables = &handle.core_of(handle.owner(slot)).tables;
+            let shard = handle.enter(handle.owner(slot));
+            let tables = &shard.core.tables;
             tables.peek(tables.key_at(slot, command.database, key), key, now.unix_ms).is_some()
         },
     )
@@ -114,7 +115,7 @@ async fn move_keys(
     }
     let database = command.database;
     // A target that is importing the slot accepts only `RESTORE-ASKING`.
-    let restore = if transaction.handle.is_member() { "RESTORE-ASKING" } else { "RESTORE" };
+    let restore = if transaction.handle.is_in_cluster() { "RESTORE-ASKING" } else { "RESTORE" };
     let (mut keys, mut error, mut count) = (migration.keys.iter(), None, 0);
     loop {
         let (mut pieces, mut sent) = (Pieces::default(), Vec::new());

@@ -92,7 +92,7 @@ pub(crate) fn view(handle: &ShardHandle) -> View {
         own_slot: handle.first_slot(),
         shard_count: handle.shard_count,
         may_cross_slots: handle.may_cross_slots(),
-        is_loading: handle.is_loading(),
+        is_loading: handle.is_node_loading(),
         is_busy: handle.node.scripts.running.is_busy(),
         is_proxy: false,
     }
@@ -103,7 +103,7 @@ pub(crate) fn view(handle: &ShardHandle) -> View {
 pub(crate) fn caller(handle: &ShardHandle, session: &Session) -> Caller {
     let Session { database, version, counts_as_use, id: client, only_shard, is_tls, .. } = *session;
     // The password may have been removed since the client connected.
-    let is_in = session.authenticated || session.login.is_open && !handle.has_password();
+    let is_in = session.authenticated || session.login.is_open && !handle.settings().has_password;
     let user = is_in.then_some(session.login.user);
     Caller { user, database, version, counts_as_use, client, only_shard, is_tls }
 }

@@ -42,7 +42,7 @@ pub(crate) fn seen(command: &OwnedCommand) -> Seen<'_> {
 /// What this node needs in a report.
 #[inline]
 pub(crate) fn wanted(handle: &ShardHandle) -> Wanted {
-    Wanted { is_monitored: !handle.node.monitors.is_empty(), long_ns: handle.timing().long_ns() }
+    Wanted { is_monitored: !handle.node.monitors.is_empty(), long_ns: handle.settings().timing.long_ns() }
 }
 
 /// Invalidates all tracked keys after a flush or `SWAPDB`. Call it once the command has run on all its shards.
@@ -150,7 +150,7 @@ impl Observer {
     /// So many calls of a command have taken this long each.
     #[inline]
     pub(crate) fn timed(handle: &ShardHandle, entry: EntryId, calls: u64, each_ns: u64) {
-        handle.metrics.took(entry, each_ns, calls, handle.timing().distribution);
+        handle.metrics.took(entry, each_ns, calls, handle.settings().timing.distribution);
     }
 
     /// Passes a command to the slow log and the latency monitor, if it took long enough for them.
@@ -162,7 +162,10 @@ impl Observer {
         spent_ns: u64,
     ) {
         if spent_ns
-            >= self.report.as_ref().map_or_else(|| handle.timing().long_ns(), |report| report.0.long_ns)
+            >= self
+                .report
+                .as_ref()
+                .map_or_else(|| handle.settings().timing.long_ns(), |report| report.0.long_ns)
         {
             self.note(
                 handle,
@@ -227,7 +230,7 @@ impl Observer {
         if let Some(report) = &self.report {
             return report.1.lock().add(event);
         }
-        let (node, now, timing) = (&handle.node, handle.now(), handle.timing());
+        let (node, now, timing) = (&handle.node, handle.now(), handle.settings().timing);
         let address =
             || node.clients.get(self.client).map(|client| client.addr.to_string()).unwrap_or_default();
         match event {
@@ -239,8 +242,9 @@ impl Observer {
                 if let Some(line) =
                     monitor_line(command.spec, command.argv(), (command.database, &source), now)
                 {
-                    let cut =
-                        node.monitors.feed(&line, handle.output_bytes_max().min(limits::MONITOR_BYTES_MAX));
+                    let cut = node
+                        .monitors
+                        .feed(&line, handle.settings().output_bytes_max.min(limits::MONITOR_BYTES_MAX));
                     handle.metrics.clients_cut_for_output.add(cut as u64);
                 }
             }

@@ -224,12 +224,13 @@ pub(super) async fn await_offer(
     let admitted = command
         .slots()
         .into_iter()
-        .try_for_each(|slot| refusal_of_node(handle, handle.now(), (handle.id, slot), false));
-    if let Err(refusal) = admitted.and_then(|()| handle.core.borrow().admit_database(command.database, false))
+        .try_for_each(|slot| refusal_of_node(handle, handle.now(), handle.id, slot, false));
+    if let Err(refusal) =
+        admitted.and_then(|()| handle.enter_own().core.admit_database(command.database, false))
     {
         return refusal.into_delivery();
     }
-    let mut wait = Wait::for_offer(handle, (origin.sender, waiter), origin.claim(handle), command);
+    let mut wait = Wait::for_offer(handle, origin.sender, waiter, origin.claim(handle), command);
     match wait.served(origin.cancelled.map(drop)).await {
         Some(Err(refusal)) => refusal.into_delivery(),
         Some(Ok(_)) | None => one_reply(Vec::new()),
@@ -246,23 +247,22 @@ pub(super) async fn execute_blocking(
     let (now, slot) = (handle.now(), command.database.slot_of(command.argv().get(1)));
     // These commands may be repeated, so nothing is lost if their node has gone.
     let claim = if command.spec.id.is_coordination() { Claim::new(|| true) } else { origin.claim(handle) };
-    let client = (
-        Caller { counts_as_use: command.counts_as_use, ..Caller::internal(command.database, version) },
-        &claim,
-    );
-    let admitted = refusal_of_node(handle, now, (handle.id, slot), is_write(command.spec));
-    let served =
-        match admitted.and_then(|()| try_begin(handle, client, &command, (Scope::Slot, slot), Some(stamp))) {
-            Ok(Began::Served(executed)) => Ok(executed),
-            Ok(Began::Blocked(mut wait)) => {
-                let served = pin!(wait.served(sleep_until(handle, deadline_ns(now, timeout_ms))));
-                let Either::Left((served, _)) = select(served, origin.cancelled).await else {
-                    return unconfirmed(slot);
-                };
-                served.unwrap_or_else(|| Ok((timeout_reply(&command, version), Waits::new())))
-            }
-            Err(refusal) => Err(refusal),
-        };
+    let caller =
+        Caller { counts_as_use: command.counts_as_use, ..Caller::internal(command.database, version) };
+    let admitted = refusal_of_node(handle, now, handle.id, slot, is_write(command.spec));
+    let served = match admitted
+        .and_then(|()| try_begin(handle, caller, &claim, &command, Scope::Slot, slot, Some(stamp)))
+    {
+        Ok(Began::Served(executed)) => Ok(executed),
+        Ok(Began::Blocked(mut wait)) => {
+            let served = pin!(wait.served(sleep_until(handle, deadline_ns(now, timeout_ms))));
+            let Either::Left((served, _)) = select(served, origin.cancelled).await else {
+                return unconfirmed(slot);
+            };
+            served.unwrap_or_else(|| Ok((timeout_reply(&command, version), Waits::new())))
+        }
+        Err(refusal) => Err(refusal),
+    };
     match served {
         Ok((reply, waits)) if handle.released(&waits).await.is_ok() => one_reply(reply),
         Ok(_) => unconfirmed(slot),

@@ -22,7 +22,7 @@ use crate::execute::exec::{execute_relayed, refusal_of_exec};
 use crate::execute::observe::{Observer, Seen, seen};
 use crate::execute::{command, error_reply, script};
 use crate::plan::{is_script, may_write};
-use crate::worker::{ShardHandle, either};
+use crate::worker::{ShardGuard, ShardHandle, either};
 
 const REPLY_TOO_LONG: &str =
     "ERR the command was executed, but its reply is beyond client-output-buffer-limit";
@@ -134,14 +134,15 @@ impl Execution {
                 return Halt::TimeIsUp;
             }
             let (index, shard, slot) = (self.next, self.shard, self.requests.get(self.next).slot);
-            let is_brief = |command| handle.owner(slot) == shard && may_visit(handle, shard, command);
-            if shard != handle.id
-                && !(handle.try_enter(shard) && commands_of(&self.requests, index).all(is_brief))
-            {
+            let is_brief = |shard: ShardGuard<'_>| {
+                handle.owner(slot) == shard.id
+                    && commands_of(&self.requests, index).all(|command| may_visit(&shard, command))
+            };
+            if shard != handle.id && !handle.try_enter(shard).is_some_and(is_brief) {
                 return Halt::NeedsOwner;
             }
             if index % PREFETCHED == 0 && index + 1 < self.requests.count() {
-                self.prefetch(handle);
+                self.prefetch(&handle.enter(shard));
             }
             if self.receiver.begin(slot, self.requests.queued(index).len(), &mut self.results) {
                 if !self.execute_plain(handle) {
@@ -152,7 +153,7 @@ impl Execution {
             self.next += 1;
         }
         if self.shard == handle.id {
-            handle.end_batch();
+            handle.enter_own().end_batch();
         }
         self.receiver.finish(&self.results);
         Halt::Finished
@@ -185,7 +186,7 @@ impl Execution {
                     if spent > SPENT_MAX {
                         self.receiver.defer_rest();
                     }
-                    handle.end_batch();
+                    handle.enter_own().end_batch();
                     current::yield_now().await;
                     resumed = handle.now();
                     self.now = resumed;
@@ -204,9 +205,11 @@ impl Execution {
             Terms { stamp: may_write(request.spec).then_some(&mut receiver.stamp), ..Terms::default() };
         let needs_more = requests.has_options(self.next)
             || is_script(request.spec)
-            || handle.has_hard_output_limit()
-            || handle.core_of(*shard).blocked.has_offers();
-        let is_done = !needs_more && attempt(handle, *now, (*shard, request), terms, results).is_ok();
+            || handle.settings().has_hard_output_limit;
+        let is_done = !needs_more
+            && enter(handle, *now, *shard, request, terms.stamp.is_some()).is_ok_and(|mut shard| {
+                !shard.core.blocked.has_offers() && attempt(&mut shard, *now, request, terms, results).is_ok()
+            });
         if is_done {
             let began = std::mem::replace(now, handle.now());
             let command = (request.spec, request.argv, request.database);
@@ -220,7 +223,7 @@ impl Execution {
         let (index, shard, slot) = (self.next, self.shard, self.requests.get(self.next).slot);
         let start = self.results.out.len();
         // The output limit applies to the whole buffer, but is meant for one reply.
-        let earlier = handle.has_hard_output_limit().then(|| std::mem::take(&mut self.results.out));
+        let earlier = handle.settings().has_hard_output_limit.then(|| std::mem::take(&mut self.results.out));
         let executed = self.execute_next(handle).await;
         if let Some(earlier) = earlier {
             let reply = std::mem::replace(&mut self.results.out, earlier);
@@ -230,8 +233,7 @@ impl Execution {
             Ok(status) => status,
             Err(Refusal::Locked)
                 if handle.now().mono_ns >= self.arrived_ns + WAIT_NS_MAX
-                    && handle.try_enter(shard)
-                    && handle.core_of(shard).stats().throttles_writes() =>
+                    && handle.try_enter(shard).is_some_and(|shard| shard.core.stats().throttles_writes()) =>
             {
                 Status::Deferred
             }
@@ -267,18 +269,17 @@ impl Execution {
         // Only the proxy knows whether the client of a blocking command is still there, so that soon goes back.
         let until_ns =
             self.arrived_ns + if is_part && spec.place == Place::Blocking { AT_ONCE_NS } else { WAIT_NS_MAX };
-        if handle.core_of(*shard).blocked.has_offers() {
+        if handle.enter(*shard).core.blocked.has_offers() {
             let commands = options.queued.iter().map(seen).chain([(spec, request.argv, request.database)]);
             let mut offers: Vec<_> = commands
-                .flat_map(|command| handle.core_of(*shard).blocked.offers_before(command, waiter))
+                .flat_map(|command| handle.enter(*shard).core.blocked.offers_before(command, waiter))
                 .collect();
             // Later offers do not count, or a busy queue would keep it waiting for ever.
             while let Some(&last) = offers.last().filter(|_| now.mono_ns < until_ns) {
-                if handle.try_enter(*shard) && !handle.core_of(*shard).blocked.has_offer(last) {
+                if handle.try_enter(*shard).is_some_and(|shard| has_offer_ended(&shard, last)) {
                     offers.pop();
                 } else {
-                    handle.await_news_of(*shard);
-                    handle.end_batch();
+                    handle.enter_own().end_batch();
                     either(handle.woken(), sleep_until(handle, Some(until_ns))).await;
                     *now = handle.now();
                 }
@@ -286,9 +287,10 @@ impl Execution {
         }
         let executed = loop {
             let terms = Terms { stamp: writes.then_some(&mut *stamp), waiter, ..Terms::default() };
-            let executed = attempt(handle, *now, (*shard, request), terms, results);
+            let executed = enter(handle, *now, *shard, request, writes)
+                .and_then(|mut shard| attempt(&mut shard, *now, request, terms, results));
             if executed.as_ref().is_err_and(Refusal::waits) && now.mono_ns < until_ns {
-                handle.end_batch();
+                handle.enter_own().end_batch();
                 handle.woken().await;
                 *now = handle.now();
                 if now.mono_ns < until_ns {
@@ -330,15 +332,16 @@ impl Execution {
                 Some(now.mono_ns - began.mono_ns),
             );
         } else if let Some(waiter) = waiter.filter(|_| !must_wait(spec, reply, request.version)) {
-            handle.withdraw(*shard, waiter);
+            handle.enter(*shard).withdraw(waiter);
         }
         Ok(Status::Answered)
     }
 
-    fn prefetch(&self, handle: &ShardHandle) {
-        let core = handle.core_of(self.shard);
+    fn prefetch(&self, shard: &ShardGuard<'_>) {
+        let core = &shard.core;
         let key_of = |Request { spec, slot, argv, database, .. }: Request<'_>| {
-            let has_key = spec.place == Place::Key && spec.keys.is_one() && handle.owner(slot) == self.shard;
+            let has_key =
+                spec.place == Place::Key && spec.keys.is_one() && shard.handle.owner(slot) == shard.id;
             Some(core.tables.key_at(
                 slot,
                 database,
@@ -355,26 +358,45 @@ impl Execution {
     }
 }
 
-/// Tries once to execute a request. A write has a stamp. `EXEC` and scripts get [`Refusal::NotAlone`].
+/// After `false`, [`ShardHandle::woken`] completes when it is worth asking again.
+fn has_offer_ended(shard: &ShardGuard<'_>, waiter: u64) -> bool {
+    let stands = shard.core.blocked.has_offer(waiter);
+    if stands {
+        shard.await_news();
+    }
+    !stands
+}
+
+/// Enters the shard of a request, if the node admits it. `EXEC` and scripts get [`Refusal::NotAlone`].
 #[inline]
-fn attempt(
-    handle: &ShardHandle,
+fn enter<'a>(
+    handle: &'a ShardHandle,
     now: Now,
-    (shard, request): (ShardId, Request<'_>),
-    terms: Terms<'_>,
-    results: &mut Results,
-) -> Result<(), Refusal> {
-    refusal_of_node(handle, now, (shard, request.slot), terms.stamp.is_some())?;
+    shard: ShardId,
+    request: Request<'_>,
+    writes: bool,
+) -> Result<ShardGuard<'a>, Refusal> {
+    refusal_of_node(handle, now, shard, request.slot, writes)?;
     if request.spec.id == CommandId::Exec || is_script(request.spec) {
         return Err(Refusal::NotAlone);
     }
+    handle.enter_for(shard, Some(request.slot))
+}
+
+/// Tries once to execute a request. A write has a stamp.
+#[inline]
+fn attempt(
+    shard: &mut ShardGuard<'_>,
+    now: Now,
+    request: Request<'_>,
+    terms: Terms<'_>,
+    results: &mut Results,
+) -> Result<(), Refusal> {
     let (start, mut own_wait) = (results.out.len(), CommitWait::None);
-    command::execute(handle, now, (shard, Scope::Slot, request), terms, &mut results.out, |wait| {
-        own_wait = wait
-    })?;
+    command::execute(shard, now, Scope::Slot, request, terms, &mut results.out, |wait| own_wait = wait)?;
     results.wait_for(own_wait);
     // Beyond the limit, the shard cuts a reply off.
-    if results.out.len() > handle.output_bytes_max() {
+    if results.out.len() > shard.handle.settings().output_bytes_max {
         results.out.splice(start.., error_reply(REPLY_TOO_LONG));
     }
     Ok(())

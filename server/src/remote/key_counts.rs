@@ -33,7 +33,7 @@ pub(super) enum Freshness {
 }
 
 pub(super) async fn serve(handle: &Rc<ShardHandle>, freshness: Freshness) -> Option<Vec<DatabaseKeys>> {
-    if handle.is_loading() || handle.node.unfit().is_some() {
+    if handle.enter_own().is_loading() || handle.node.unfit().is_some() {
         return None;
     }
     if freshness == Freshness::Now {

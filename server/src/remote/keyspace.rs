@@ -143,7 +143,7 @@ impl Proxy {
         };
         let null = reply_of(version, |out| out.null());
         loop {
-            let roll = self.handle.core.borrow_mut().tables.roll();
+            let roll = self.handle.enter_own().core.tables.roll();
             let Some(drawn) = draw(roll, || sizes.iter().map(|(_, reply)| count(reply))) else {
                 return Ok(null);
             };

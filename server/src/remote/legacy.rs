@@ -256,7 +256,7 @@ pub(super) async fn serve(handle: &Rc<ShardHandle>, call: Call, stamp: Stamp, or
         Call::Await { command, .. } => {
             let waiter = u64::from_le_bytes(random_bytes());
             let ready = await_offer(handle, waiter, command.0, origin).await;
-            handle.withdraw(handle.id, waiter);
+            handle.enter_own().withdraw(waiter);
             Response::One(ready)
         }
         _ => Response::One(Ok(Answer::Done)),

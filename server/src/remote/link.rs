@@ -73,7 +73,7 @@ impl Outgoing {
             let bytes = self.bytes.replace(spare);
             before_write();
             handle.metrics.peer_out_bytes.add(bytes.len() as u64);
-            handle.core.let_go();
+            handle.release_mutex();
             let (Ok(()), mut bytes) = writer.write_all(bytes).await else { return };
             bytes.clear();
             spare = if bytes.capacity() > CONNECTION_BUFFER_BYTES_KEPT { Vec::new() } else { bytes };
@@ -228,7 +228,9 @@ pub(super) async fn dial(handle: Rc<ShardHandle>, link: Rc<Link>, target: Target
 pub(super) async fn accept(proxy: Rc<Proxy>, hello: ShardLinkHello, socket: Socket) {
     let handle = &proxy.handle;
     let protection = Protection { is_proven: hello.has_secret, is_encrypted: socket.is_encrypted() };
-    let Some(Ok(stream)) = is_from_member(handle, &hello).then(|| socket.adopt()) else { return };
+    let Some(Ok(stream)) = is_from_member(&handle.enter_own(), &hello).then(|| socket.adopt()) else {
+        return;
+    };
     if notice_silence(&stream).is_err() {
         return;
     }

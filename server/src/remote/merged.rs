@@ -34,7 +34,9 @@ impl Proxy {
         let traits = (commands.iter().any(|command| may_write(command.spec))
             && self.are_served(&commands)
             && !client.1.is_tracking())
-        .then(|| Traits::of(&commands, (caller.user, caller.version), handle.core.borrow().tables.hasher()));
+        .then(|| {
+            Traits::of(&commands, (caller.user, caller.version), handle.enter_own().core.tables.hasher())
+        });
         let Some(traits) = traits.flatten() else {
             let transaction = Transaction::new(commands, Vec::new(), caller.version);
             return self.coordinate(client, transaction, None, 0).await;

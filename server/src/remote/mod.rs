@@ -245,7 +245,7 @@ impl Proxy {
         Retries {
             handle,
             since: handle.since_now(),
-            timeout_ns: handle.commit_timeout_ns(),
+            timeout_ns: handle.settings().commit_timeout_ns,
             pause: Duration::from_millis(1),
         }
     }

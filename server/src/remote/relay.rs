@@ -207,7 +207,7 @@ impl Relay {
             let handle = &self.proxy.handle;
             for (&shard, Local { committing, .. }) in &mut self.local {
                 let outcome =
-                    |wait, is_overdue| handle.poll_outcome(context.waker(), (shard, wait), is_overdue);
+                    |wait, is_overdue| handle.poll_outcome(context.waker(), shard, wait, is_overdue);
                 while let Some((call, results, _)) = committing
                     .pop_front_if(|(_, results, since)| are_settled(handle, results, since, outcome))
                 {

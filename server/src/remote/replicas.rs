@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use carousel_cluster::SlotMask;
 use carousel_runtime::current;
+use carousel_shard::replication::progress::WriteMark;
 use carousel_shard::slot::Serve;
 use futures::future::try_join_all;
 
@@ -14,7 +15,7 @@ use super::message::{Call, Copies, Response};
 use super::serve::Origin;
 use super::{PAUSE_MAX, Proxy};
 use crate::execute::session::syncs_always;
-use crate::worker::{ShardHandle, WrittenSlots};
+use crate::worker::{ShardGuard, ShardHandle, WrittenSlots};
 
 /// Paces the checks of a slot's replicas.
 #[derive(Default)]
@@ -86,19 +87,11 @@ impl Proxy {
 pub(super) async fn serve(
     handle: &ShardHandle,
     slots: &SlotMask,
-    (copies, wanted): (Copies, usize),
+    copies: Copies,
+    wanted: usize,
     mut origin: Origin,
 ) -> Option<usize> {
-    let leads_all = || {
-        let core = handle.core.borrow();
-        slots.iter().all(|slot| {
-            handle.owner(slot) == handle.id
-                && !matches!(core.serve(slot), Serve::Elsewhere | Serve::Deposed | Serve::Waiting)
-        })
-    };
-    if handle.is_loading() || !leads_all() {
-        return None;
-    }
+    let marks = mark_writes(&handle.enter_own(), slots)?;
     if copies == Copies::SyncedPrimary {
         let settings = handle.node.settings();
         if wanted == 0 {
@@ -106,12 +99,11 @@ pub(super) async fn serve(
         }
         return (settings.appendonly && handle.sync_log(handle.id).await.is_ok()).then_some(1);
     }
-    let marks = handle.core.borrow().stats().mark_writes(Some(&|slot| slots.contains(slot)));
     let (synced, mut polls) = (copies == Copies::SyncedReplicas, ReplicaPolls::default());
     while origin.cancelled.try_recv().is_ok() && !origin.is_fenced.is_set() {
         let holders = handle
+            .enter_own()
             .core
-            .borrow()
             .stats()
             .replicas_holding(&marks, synced)
             .filter(|holders| holders.may_grow)?;
@@ -119,11 +111,21 @@ pub(super) async fn serve(
             return Some(holders.count);
         }
         if synced && polls.is_sync_due() {
-            handle.core.borrow_mut().peers().ask_to_sync(&marks);
+            handle.enter_own().core.peers().ask_to_sync(&marks);
         }
         // The marked records may have been deferred.
-        handle.end_batch();
+        handle.enter_own().end_batch();
         polls.pause().await;
     }
     None
+}
+
+/// The ends of the slots' writes so far. `None` unless this shard is the primary of them all.
+fn mark_writes(shard: &ShardGuard<'_>, slots: &SlotMask) -> Option<Vec<WriteMark>> {
+    let is_led = |slot| {
+        shard.handle.owner(slot) == shard.id
+            && !matches!(shard.core.serve(slot), Serve::Elsewhere | Serve::Deposed | Serve::Waiting)
+    };
+    (!shard.is_loading() && slots.iter().all(is_led))
+        .then(|| shard.core.stats().mark_writes(Some(&|slot| slots.contains(slot))))
 }

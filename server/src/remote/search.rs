@@ -31,7 +31,8 @@ impl Proxy {
     pub(crate) async fn execute_search(self: &Rc<Self>, caller: Caller, command: &OwnedCommand) -> Vec<u8> {
         let mut reply = Vec::new();
         // Each row repeats the names of its columns, which the limit on rows does not count.
-        let bytes_max = self.handle.output_bytes_max().min(2 * self.handle.node.settings().working_bytes());
+        let bytes_max =
+            self.handle.settings().output_bytes_max.min(2 * self.handle.node.settings().working_bytes());
         let mut out = ReplyWriter::new(&mut reply, caller.version).up_to(bytes_max);
         match Box::pin(self.answer_search(caller, command, &mut out)).await {
             Ok(()) => reply,
@@ -227,8 +228,9 @@ impl Proxy {
 pub(super) async fn serve(handle: &Rc<ShardHandle>, search: Search) -> Response {
     let Search { command, fingerprint, slots, task, timeout_ns } = search;
     let (now, catalog) = (handle.now(), handle.node.search.catalog.load());
-    let admitted = refusal_of_node(handle, now, (handle.id, handle.first_slot()), false);
-    if let Err(refusal) = admitted.and_then(|()| handle.core.borrow().admit_database(command.database, false))
+    let admitted = refusal_of_node(handle, now, handle.id, handle.first_slot(), false);
+    if let Err(refusal) =
+        admitted.and_then(|()| handle.enter_own().core.admit_database(command.database, false))
     {
         return Response::Searched { result: Err(Error::Retry), reason: refusal.into_text().into() };
     }

@@ -48,15 +48,15 @@ pub(super) async fn execute(handle: Rc<ShardHandle>, call: Call, origin: Origin)
             Response::One(Box::pin(await_offer(&handle, waiter, command, origin)).await)
         }
         Call::Withdraw(waiter) => {
-            handle.withdraw(handle.id, waiter);
+            handle.enter_own().withdraw(waiter);
             Response::One(Ok(Answer::Done))
         }
         Call::Await { command, timeout_ms } if command.0.spec.id.is_coordination() => {
             Response::One(Box::pin(execute_blocking(&handle, (command, timeout_ms), stamp(), origin)).await)
         }
-        Call::AwaitCopies { slots, copies, wanted } => Response::Copies(
-            Box::pin(super::replicas::serve(&handle, &slots, (copies, wanted), origin)).await,
-        ),
+        Call::AwaitCopies { slots, copies, wanted } => {
+            Response::Copies(Box::pin(super::replicas::serve(&handle, &slots, copies, wanted, origin)).await)
+        }
         Call::Changes(cursor) => Box::pin(super::tracking::serve(&handle, cursor)).await,
         Call::Settle(inquiries) => Box::pin(settle(&handle, &inquiries)).await,
         Call::List { command, slots } => Box::pin(list(&handle, command, slots, stamp())).await,
@@ -76,7 +76,7 @@ pub(super) async fn execute(handle: Rc<ShardHandle>, call: Call, origin: Origin)
         }
         call => Box::pin(super::legacy::serve(&handle, call, stamp(), origin)).await,
     };
-    handle.end_batch();
+    handle.enter_own().end_batch();
     response
 }
 
@@ -93,13 +93,14 @@ pub(super) fn unconfirmed(slot: SlotId) -> Delivery {
 pub(crate) fn refusal_of_node(
     handle: &ShardHandle,
     now: Now,
-    (shard, slot): (ShardId, SlotId),
+    shard: ShardId,
+    slot: SlotId,
     writes: bool,
 ) -> Result<(), Refusal> {
     let node = &handle.node;
     Err(if handle.owner(slot) != shard {
         Refusal::Unavailable("TRYAGAIN The primary has restarted with another number of shards".into())
-    } else if handle.is_loading() {
+    } else if handle.is_node_loading() {
         Refusal::Unavailable("LOADING The slot's primary is loading its data".into())
     } else if node.scripts.running.is_busy() {
         Refusal::Unavailable(node.scripts.running.busy_error().into())
@@ -134,17 +135,15 @@ pub(super) async fn execute_steps(
                 current::yield_now().await;
             }
             let (now, step) = (handle.now(), &steps[index]);
-            let executed = refusal_of_node(handle, now, (shard, step.slot), step.action.begins_write())
+            let executed = refusal_of_node(handle, now, shard, step.slot, step.action.begins_write())
                 .and_then(|()| {
-                    handle.enter_for(shard, None)?;
-                    let executed = handle.core_of(shard).transactions().execute_step(
-                        now,
-                        step,
-                        &mut context,
-                        &|bytes| handle.reserve_log_of(shard, bytes),
-                    );
-                    handle.leave(shard);
-                    executed.inspect_err(|_| handle.await_news_of(shard))
+                    let mut shard = handle.enter_for(shard, None)?;
+                    let (core, log) = shard.core_and_log();
+                    let executed = core
+                        .transactions()
+                        .execute_step(now, step, &mut context, &|bytes| log.reserve(bytes));
+                    shard.end_batch();
+                    executed.inspect_err(|_| shard.await_news())
                 });
             let (stepped, waits) = &mut results[index];
             stepped.spent_ns = clock::now_ns() - now.mono_ns;
@@ -176,7 +175,7 @@ async fn list(
     slots: Vec<SlotId>,
     stamp: Stamp,
 ) -> Response {
-    let (now, room) = (handle.now(), |bytes| handle.reserve_log(bytes));
+    let now = handle.now();
     let refused = |found, missed, refusal: Option<Refusal>| match refusal
         .map(|it| (it.is_transient(), it.into_proxy_text()))
     {
@@ -187,18 +186,22 @@ async fn list(
         },
         other => Response::Listed { found, missed, reason: other.unwrap_or_default().1.into() },
     };
-    if let Err(refusal) =
-        refusal_of_node(handle, now, (handle.id, handle.first_slot()), is_flush(command.spec))
+    if let Err(refusal) = refusal_of_node(handle, now, handle.id, handle.first_slot(), is_flush(command.spec))
     {
         return refused(None, slots, Some(refusal));
     }
-    let Listed { found, missed, refusal, waits } =
-        handle.core.borrow_mut().execute_on_list(now, (&command, version), (&slots, &stamp), &room);
-    note_flush(handle, command.spec);
+    let Listed { found, missed, refusal, waits } = {
+        let mut shard = handle.enter_own();
+        let (core, log) = shard.core_and_log();
+        let listed =
+            core.execute_on_list(now, (&command, version), (&slots, &stamp), &|bytes| log.reserve(bytes));
+        note_flush(handle, command.spec);
+        shard.end_batch();
+        listed
+    };
     if command.spec.id == CommandId::FlushAll && handle.node.settings().relies_on_saves() {
         handle.tell_control(ControlRequest::Save(SaveRequest::BgSaveLater));
     }
-    handle.end_batch();
     if handle.released(&waits_on(handle.id, waits)).await.is_ok() {
         refused(Some(found), missed, refusal)
     } else {
@@ -208,7 +211,7 @@ async fn list(
 
 async fn settle(handle: &ShardHandle, inquiries: &[Inquiry]) -> Response {
     let (asked, mut since, mut confirmed) = (handle.now(), None, Vec::new());
-    let answers = handle.core.borrow_mut().settle(asked, inquiries);
+    let answers = handle.enter_own().core.settle(asked, inquiries);
     for answer in answers {
         confirmed.push(match answer {
             Some((settled, wait))

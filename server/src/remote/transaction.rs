@@ -171,7 +171,7 @@ impl RemoteWatch {
 
 impl Proxy {
     fn new_id(&self) -> TxnId {
-        self.handle.core.borrow_mut().transactions().new_txn_id(self.handle.now())
+        self.handle.enter_own().core.transactions().new_txn_id(self.handle.now())
     }
 
     /// Executes an `EXEC`, a script or a command atomically. It gives up if `is_gone` says so before a retry or the decision.
@@ -261,10 +261,11 @@ impl Proxy {
         is_gone: Option<IsGone>,
         waited_ns: u64,
     ) -> Ended {
-        let (handle, routes, timeout_ns) = (&self.handle, self.routes(), self.handle.commit_timeout_ns());
+        let (handle, routes, timeout_ns) =
+            (&self.handle, self.routes(), self.handle.settings().commit_timeout_ns);
         let time = (handle.now(), timeout_ns.saturating_sub(waited_ns).max(timeout_ns / 4));
         let transaction = transaction.carrying_pieces(
-            handle.core.borrow().cluster().is_none_or(|state| state.supports(Feature::Pacing)),
+            handle.enter_own().core.cluster().is_none_or(|state| state.supports(Feature::Pacing)),
         );
         let mut task = match Coordinator::new(transaction, self.new_id(), time, |slot| routes.locate(slot)) {
             Ok(coordinator) => Task { coordinator, is_gone },
@@ -315,7 +316,8 @@ impl Proxy {
         &self,
         steps: impl IntoIterator<Item = (SlotId, Action)>,
     ) -> Result<BTreeMap<SlotId, Answer>, String> {
-        let mut round = Round::new(steps, self.handle.now().mono_ns + self.handle.commit_timeout_ns());
+        let mut round =
+            Round::new(steps, self.handle.now().mono_ns + self.handle.settings().commit_timeout_ns);
         self.drive(&mut round, &mut Notes::default()).await;
         match (round.refusal(), round.silence()) {
             (Some(text), _) => Err(text.into()),

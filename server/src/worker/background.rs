@@ -98,7 +98,7 @@ impl Drop for Slice<'_> {
 impl ShardHandle {
     /// Waits for a job's next slice. The requests that have arrived are served first.
     pub(super) async fn slice(&self, job: Job, demand: Demand) -> Slice<'_> {
-        self.core.let_go();
+        self.release_mutex();
         let foreground_ns = |ran_ns: u64| ran_ns.saturating_sub(self.metrics.background_ns.get());
         let before_ns = foreground_ns(self.processor_ns());
         let pause_ns = self.background.scheduler.borrow().pause_ns(job, demand, self.now().mono_ns);
@@ -161,10 +161,10 @@ impl ShardHandle {
     pub(super) fn tick_scheduler(&self) {
         let now_ns = self.now().mono_ns;
         let has_clients = self.look_for_clients(now_ns);
-        self.core.borrow_mut().peers().set_has_clients(has_clients);
+        self.enter_own().core.peers().set_has_clients(has_clients);
         let mut scheduler = self.background.scheduler.borrow_mut();
         scheduler.has_clients = has_clients;
-        scheduler.crowding = f64::from(self.shard_count) / self.core.shared().processors as f64;
+        scheduler.crowding = f64::from(self.shard_count) / self.states.shared().processors as f64;
         let clocks = (has_clients && scheduler.active_jobs(now_ns) > 0).then(|| Clocks {
             now_ns,
             ran_ns: self.processor_ns(),
@@ -176,7 +176,7 @@ impl ShardHandle {
 
     /// This thread's requests, and the replicated writes of its shard.
     pub(super) fn requests_so_far(&self) -> u64 {
-        self.metrics.commands.get() + self.core.borrow().stats().live_records()
+        self.metrics.commands.get() + self.enter_own().core.stats().live_records()
     }
 
     /// The clients of all threads count, because any thread may need this shard or its processor. So do those of other nodes:
@@ -184,7 +184,7 @@ impl ShardHandle {
     fn look_for_clients(&self, now_ns: u64) -> bool {
         let own = self.requests_so_far() + self.metrics.relayed_calls.get();
         let new = own.saturating_sub(self.background.posted_requests.replace(own));
-        let requests = self.core.shared().requests.fetch_add(new, Relaxed) + new;
+        let requests = self.states.shared().requests.fetch_add(new, Relaxed) + new;
         let (began_ns, requests_then) = self.background.window.get();
         let are_many = requests - requests_then >= CLIENT_REQUESTS;
         if !are_many && now_ns < began_ns + CLIENT_WINDOW_NS {

@@ -36,7 +36,7 @@ struct MoveSample {
 
 impl ShardHandle {
     pub(super) fn sending_demand(&self) -> Demand {
-        if let BulkState::Ready(need) = self.core.borrow().stats().bulk_state() {
+        if let BulkState::Ready(need) = self.enter_own().core.stats().bulk_state() {
             self.bulk.need.set(Some(need));
         }
         match self.bulk.need.get() {
@@ -62,7 +62,8 @@ impl ShardHandle {
 
     /// Updates the figures of the running move.
     pub(super) fn tick_move(&self) {
-        let core = self.core.borrow();
+        let shard = self.enter_own();
+        let core = &shard.core;
         let now = MoveSample {
             plan: core.cluster().and_then(|state| state.plan.as_ref()).map(|plan| plan.id),
             at_ns: self.now().mono_ns,
@@ -92,12 +93,12 @@ pub(super) async fn send_loop(handle: Rc<ShardHandle>) {
         let mut has_more = true;
         while has_more {
             let slice = handle.slice(Job::Sending, handle.sending_demand()).await;
-            has_more = slice.repeat(|| handle.core.borrow_mut().peers().send_bulk());
+            has_more = slice.repeat(|| handle.enter_own().core.peers().send_bulk());
             handle.touch();
         }
-        if handle.core.borrow().stats().waits_for_bandwidth() {
+        if handle.enter_own().core.stats().waits_for_bandwidth() {
             current::sleep(REFILL_PAUSE).await;
-            handle.core.borrow_mut().peers().refill_bandwidth(handle.now());
+            handle.enter_own().core.peers().refill_bandwidth(handle.now());
             handle.bulk.can_send.set();
         }
     }
@@ -117,7 +118,7 @@ pub(super) async fn grant_loop(handle: Rc<ShardHandle>) {
         let uncharged_ns = handle.bulk.uncharged_ns.get();
         let mut granted_ns = 0;
         loop {
-            let left = handle.core.borrow_mut().peers().grant_chunk() as u64;
+            let left = handle.enter_own().core.peers().grant_chunk() as u64;
             granted_ns += (uncharged_ns - granted_ns) / (left + 1);
             if left == 0 {
                 break;
@@ -129,6 +130,6 @@ pub(super) async fn grant_loop(handle: Rc<ShardHandle>) {
         }
         handle.bulk.uncharged_ns.set(uncharged_ns - granted_ns);
         handle.charge(Job::Receiving, Demand::RECEIVING, granted_ns);
-        handle.end_batch();
+        handle.enter_own().end_batch();
     }
 }

@@ -34,9 +34,9 @@ use futures::channel::oneshot;
 use futures::future::{Either, select};
 use tokio::sync::mpsc;
 
-use super::ShardHandle;
 use super::journal::Journal;
 use super::scheduler::{Demand, Job};
+use super::{ShardGuard, ShardHandle};
 
 /// Polling interval of its waits.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
@@ -84,10 +84,10 @@ pub(super) async fn take(handle: Rc<ShardHandle>, request: CheckpointRequest) {
         CheckpointPlace::Log { retention, .. } => Some(*retention),
         CheckpointPlace::Beside { .. } => None,
     };
-    let changes = handle.core.borrow().stats().changes();
+    let changes = handle.enter_own().core.stats().changes();
     let walked = walk(&handle, place, &waiting).await;
-    handle.core.borrow_mut().log().end_checkpoint();
-    if let Some(log) = handle.core.log().as_mut() {
+    handle.enter_own().core.log().end_checkpoint();
+    if let Some(log) = handle.enter_own().log.as_mut() {
         log.set_checkpoint_room(false);
     }
     let (writing, end, bytes) = match walked {
@@ -130,13 +130,13 @@ impl Sealed {
     async fn seal(&mut self) -> Result<(), String> {
         // A transaction that has not written here logs its `Begin` only when it commits. It must be settled too, because
         // another shard's checkpoint may already replace its `Commit` there.
-        let running = self.handle.core.borrow().locks.lock_holders();
+        let running = self.handle.enter_own().core.locks.lock_holders();
         if !is_planted(Bug::SealPastRunning) {
             await_end(&self.handle, running).await?;
         }
         let (before, holders) = {
-            let core = self.handle.core.borrow();
-            (core.log_position(), core.locks.lock_holders())
+            let shard = self.handle.enter_own();
+            (shard.core.log_position(), shard.core.locks.lock_holders())
         };
         await_end(&self.handle, holders).await?;
         // One that has ended here may not have reached its other shards yet.
@@ -153,7 +153,7 @@ impl Sealed {
     }
 
     async fn sync(&self) -> Result<(), String> {
-        let end = self.handle.core.borrow().log_position();
+        let end = self.handle.enter_own().core.log_position();
         self.handle.await_written(end).await?;
         let synced = self.writing.ask(Order::Sync).await??;
         assert!(synced >= self.end.extent.end, "what is in a checkpoint was written to the log");
@@ -161,14 +161,15 @@ impl Sealed {
     }
 
     async fn settle(&self) -> Result<(), String> {
-        self.handle.core.borrow_mut().log().settle_before(self.before);
+        self.handle.enter_own().core.log().settle_before(self.before);
         self.sync().await
     }
 
     async fn publish(&self) -> Result<(), String> {
         self.writing.ask(Order::Publish).await??;
         if let Some(retention) = self.retention {
-            let cut = self.handle.core.log().as_mut().map(|log| log.cut(self.end, self.bytes, retention));
+            let cut =
+                self.handle.enter_own().log.as_mut().map(|log| log.cut(self.end, self.bytes, retention));
             self.handle.publish_metrics();
             if let Some(cut) = cut {
                 self.writing.ask(|reply| Order::Cut { cut, reply }).await?;
@@ -182,7 +183,7 @@ impl ShardHandle {
     /// Waits until the log is written up to `position`.
     async fn await_written(&self, position: LogPosition) -> Result<(), String> {
         loop {
-            match self.core.log().as_ref() {
+            match self.enter_own().log.as_ref() {
                 None => return Err("the shard keeps no log".into()),
                 Some(log) if log.has_written(position)? => return Ok(()),
                 Some(_) => {}
@@ -199,7 +200,7 @@ async fn await_end(handle: &Rc<ShardHandle>, mut holders: Vec<TransactionId>) ->
     while !holders.is_empty() {
         timeout.check(handle, &holders)?;
         current::sleep(POLL_INTERVAL).await;
-        holders.retain(|transaction| handle.core.borrow().locks.holds_lock(transaction));
+        holders.retain(|transaction| handle.enter_own().core.locks.holds_lock(transaction));
     }
     Ok(())
 }
@@ -220,12 +221,13 @@ impl ProgressTimeout {
     /// # Errors
     /// They have made no progress for too long, or a transaction is in doubt.
     fn check(&mut self, handle: &Rc<ShardHandle>, holders: &[TransactionId]) -> Result<(), String> {
-        let (core, now_ns) = (handle.core.borrow(), handle.now().mono_ns);
-        let acts = holders.iter().map(|holder| core.locks.acts_of(holder)).sum();
+        let shard = handle.enter_own();
+        let now_ns = handle.now().mono_ns;
+        let acts = holders.iter().map(|holder| shard.core.locks.acts_of(holder)).sum();
         if std::mem::replace(&mut self.acts, acts) != acts {
             self.since_ns = now_ns;
         }
-        if core.locks.has_doubts() || now_ns > self.since_ns + TRANSACTIONS_END_NS {
+        if shard.core.locks.has_doubts() || now_ns > self.since_ns + TRANSACTIONS_END_NS {
             return Err("a transaction does not end".into());
         }
         Ok(())
@@ -241,15 +243,15 @@ async fn walk(
     let (header, dir, log, moment) = match place {
         CheckpointPlace::Beside { dir, header, moment } => (header, dir, None, Some(moment)),
         CheckpointPlace::Log { replaces_all, .. } => {
-            if !handle.core.borrow().config.has_begun() {
+            if !handle.enter_own().core.config.has_begun() {
                 return Err("the node has not begun yet".into());
             }
             end_segment(handle, replaces_all).await?;
-            let started = Some(handle.incarnation.get());
-            let mut log = handle.core.log();
-            let log = log.as_mut().ok_or("the shard keeps no log")?;
-            let (header, dir) =
-                log.begin_checkpoint(started, handle.core.borrow().tables.used_bytes_of_keys() as u64);
+            let mut shard = handle.enter_own();
+            let started = Some(shard.incarnation);
+            let used_bytes = shard.core.tables.used_bytes_of_keys() as u64;
+            let log = shard.log.as_mut().ok_or("the shard keeps no log")?;
+            let (header, dir) = log.begin_checkpoint(started, used_bytes);
             (header, dir, Some(log.log_sync()), None)
         }
     };
@@ -257,16 +259,16 @@ async fn walk(
     if moment.is_none() {
         reserve_disk_space(handle, &writing).await?;
     }
-    handle.core.borrow_mut().log().begin_checkpoint();
-    let began = handle.core.borrow().log_position();
+    handle.enter_own().core.log().begin_checkpoint();
+    let began = handle.enter_own().core.log_position();
     let mut progress = Progress::default();
     let extent = loop {
-        let log_bytes = handle.core.borrow().log_position().0.saturating_sub(began.0);
+        let log_bytes = handle.enter_own().core.log_position().0.saturating_sub(began.0);
         let is_outgrown =
             progress.walked_bytes < log_bytes.max(progress.followed_bytes).saturating_mul(BYTES_PER_LOG_BYTE);
         let demand = if is_outgrown || waiting.is_anybody() { Demand::HURRIED } else { Demand::STEADY };
         let last = step(handle, &writing, demand, &mut progress).await?;
-        if last.is_some() || handle.core.borrow().stats().checkpoint_is_walked() {
+        if last.is_some() || handle.enter_own().core.stats().checkpoint_is_walked() {
             break last;
         }
     };
@@ -274,7 +276,7 @@ async fn walk(
         (Some(extent), _) => {
             // The log must contain everything in the checkpoint before that is published.
             handle.await_written(extent.end).await?;
-            handle.core.log().as_ref().ok_or("the shard keeps no log")?.end_checkpoint(extent)
+            handle.enter_own().log.as_ref().ok_or("the shard keeps no log")?.end_checkpoint(extent)
         }
         (None, Some(moment)) => {
             let extent = end_together(handle, &writing, moment).await?;
@@ -290,17 +292,11 @@ async fn walk(
 /// already have their positions.
 async fn end_segment(handle: &Rc<ShardHandle>, in_any_case: bool) -> Result<(), String> {
     const ITERATIONS_MAX: usize = 100;
-    if !in_any_case && !handle.core.log().as_ref().is_some_and(|log| log.is_full()) {
+    if !in_any_case && !handle.enter_own().log.as_ref().is_some_and(|log| log.is_full()) {
         return Ok(());
     }
     for _ in 0..ITERATIONS_MAX {
-        if handle.core.borrow().turn_log_bytes() == 0 {
-            match handle.core.log().as_mut() {
-                Some(log) if in_any_case => log.end_segment()?,
-                Some(log) => log.end_full_segment(),
-                None => {}
-            }
-            handle.note_log_position(handle.id);
+        if try_to_end_segment(&mut handle.enter_own(), in_any_case)? {
             return Ok(());
         }
         handle.touch();
@@ -309,15 +305,29 @@ async fn end_segment(handle: &Rc<ShardHandle>, in_any_case: bool) -> Result<(), 
     if in_any_case { Err("the shard is too busy to begin a new segment".into()) } else { Ok(()) }
 }
 
+/// Returns false within an iteration.
+fn try_to_end_segment(shard: &mut ShardGuard<'_>, in_any_case: bool) -> Result<bool, String> {
+    if shard.core.turn_log_bytes() > 0 {
+        return Ok(false);
+    }
+    match &mut shard.log {
+        Some(log) if in_any_case => log.end_segment()?,
+        Some(log) => log.end_full_segment(),
+        None => {}
+    }
+    shard.note_log_position();
+    Ok(true)
+}
+
 /// Reserves the estimated disk space of a checkpoint. If that fails, the logs drop segments that a restart does not
 /// need. If a full log is refusing writes, the checkpoint is tried anyway, because it may need less.
 async fn reserve_disk_space(handle: &Rc<ShardHandle>, writing: &Writing) -> Result<(), String> {
-    let used_bytes = handle.core.borrow().tables.used_bytes_of_keys() as u64;
-    let bytes = handle.core.log().as_ref().map_or(0, |log| log.checkpoint_needed(used_bytes));
+    let used_bytes = handle.enter_own().core.tables.used_bytes_of_keys() as u64;
+    let bytes = handle.enter_own().log.as_ref().map_or(0, |log| log.checkpoint_needed(used_bytes));
     let mut tries = 0;
     let taken = loop {
         let Err(error) = writing.ask(|reply| Order::Reserve { bytes, reply }).await? else { break Ok(true) };
-        let cut = handle.core.log().as_mut().and_then(Journal::give_up_oldest);
+        let cut = handle.enter_own().log.as_mut().and_then(Journal::give_up_oldest);
         if let Some(cut) = cut {
             writing.ask(|reply| Order::Cut { cut, reply }).await?;
         } else if tries < RESERVE_TRIES_MAX {
@@ -331,7 +341,7 @@ async fn reserve_disk_space(handle: &Rc<ShardHandle>, writing: &Writing) -> Resu
         }
     };
     handle.metrics.wants_room.set(0);
-    if let Some(log) = handle.core.log().as_mut() {
+    if let Some(log) = handle.enter_own().log.as_mut() {
         log.set_checkpoint_room(taken.as_ref().is_ok_and(|has_room| *has_room));
     }
     taken.map(drop)
@@ -347,34 +357,34 @@ async fn step(
     if writing.has_failed.load(Ordering::Relaxed) {
         return Err(writing.failure().await);
     }
-    let waits_for_log = handle.core.borrow().stats().checkpoint_waits_for_log();
-    if waits_for_log && let Some(log) = handle.core.log().as_ref() {
+    let waits_for_log = handle.enter_own().core.stats().checkpoint_waits_for_log();
+    if waits_for_log && let Some(log) = handle.enter_own().log.as_ref() {
         // If the log lacks the space that this checkpoint has reserved, each would wait for the other.
         log.has_written(log.next_position())?;
     }
-    let unfetched_bytes = || handle.core.borrow().stats().checkpoint_bytes();
+    let unfetched_bytes = || handle.enter_own().core.stats().checkpoint_bytes();
     let before_pause = unfetched_bytes();
     let slice = handle.slice(Job::Checkpoint, demand).await;
     let before_walk = unfetched_bytes();
     progress.followed_bytes += before_walk.saturating_sub(before_pause) as u64;
     let (mut last, mut chunks) = (None, Vec::new());
     let has_more = slice.repeat(|| {
-        match handle.core.borrow_mut().log().step_checkpoint() {
+        match handle.enter_own().core.log().step_checkpoint() {
             CheckpointStep::More(chunk) => chunks.push(chunk),
             CheckpointStep::Last(chunk, extent) => {
                 chunks.push(chunk);
                 last = Some(extent);
             }
         }
-        let is_walked = handle.core.borrow().stats().checkpoint_is_walked();
+        let is_walked = handle.enter_own().core.stats().checkpoint_is_walked();
         // The walk may be waiting for a slot that another thread wants to return.
-        handle.core.let_go();
+        handle.release_mutex();
         last.is_none() && !is_walked && !waits_for_log
     });
     let walked_bytes =
         (chunks.iter().map(Vec::len).sum::<usize>() + unfetched_bytes()).saturating_sub(before_walk);
     progress.walked_bytes += walked_bytes as u64;
-    handle.end_batch();
+    handle.enter_own().end_batch();
     if waits_for_log || has_more && walked_bytes == 0 {
         // The next slot is being loaded, or another thread has borrowed it.
         current::sleep(POLL_INTERVAL).await;
@@ -406,9 +416,9 @@ async fn end_together(
     // A script that is running may still lock slots of this shard.
     drop(handle.lock_scripts().await);
     // A transaction that gets its locks from now on writes nothing until the pause ends.
-    let holders = handle.core.borrow().locks.lock_holders();
+    let holders = handle.enter_own().core.locks.lock_holders();
     await_end(handle, holders).await?;
-    let (rest, extent) = handle.core.borrow_mut().log().cut_checkpoint();
+    let (rest, extent) = handle.enter_own().core.log().cut_checkpoint();
     let _ = is_over.send(());
     writing.send(Order::Write(rest)).await?;
     Ok(extent)

@@ -11,7 +11,7 @@ use carousel_node::clients::session::Session;
 use carousel_protocol::ShardId;
 use carousel_tls::Socket;
 
-use super::{Placement, ShardHandle, WrittenSlots};
+use super::{Placement, ShardGuard, ShardHandle, WrittenSlots};
 use crate::Now;
 
 /// A connection between two requests, on its way to the thread that will serve it.
@@ -30,7 +30,8 @@ impl ShardHandle {
     pub(super) fn welcome(
         &self,
         stream: Socket,
-        (addr, laddr): (ClientAddr, ClientAddr),
+        addr: ClientAddr,
+        laddr: ClientAddr,
         place: ClientPlace,
     ) -> Arrival {
         let (node, settings) = (&self.node, self.node.settings());
@@ -61,25 +62,6 @@ impl ShardHandle {
     pub(crate) fn pass_on(&self, thread: ShardId, arrival: Arrival) {
         self.metrics.clients_moved.add(1);
         self.mailboxes[thread.index()].send(super::Message::Client(Box::new(arrival)));
-    }
-
-    /// Publishes the keyspace events whose writes have been committed.
-    pub(super) fn publish_key_events(&self, shard: ShardId) {
-        let mut core = self.core.of(shard);
-        if core.events.has_pending_events() && core.may_await_other_logs() {
-            self.core.shared().logged.subscribe(shard, &self.mailboxes[shard.index()]);
-        }
-        let (events, classes) = (core.take_committed_events(), core.effects.event_classes());
-        let dropped = core.events.take_dropped_events();
-        drop(core);
-        if dropped > 0 {
-            self.node.pubsub.events_dropped.fetch_add(dropped, Ordering::Relaxed);
-        }
-        for event in events {
-            event.messages(classes, |channel, payload| {
-                self.node.publish(Message { is_sharded: false, channel, payload }, Forward::EventOf(shard));
-            });
-        }
     }
 
     /// Blocks all shards of the node for this long, for `DEBUG SLEEP`.
@@ -129,6 +111,27 @@ impl ShardHandle {
             if client.idle_ms(now) > timeout_ms {
                 client.kill();
             }
+        }
+    }
+}
+
+impl ShardGuard<'_> {
+    /// Publishes the keyspace events whose writes have been committed. The mutex keeps them in order.
+    pub(super) fn publish_key_events(&mut self) {
+        let Self { id, handle, .. } = *self;
+        let core = &mut self.core;
+        if core.events.has_pending_events() && core.may_await_other_logs() {
+            handle.states.shared().logged.subscribe(id, &handle.mailboxes[id.index()]);
+        }
+        let events = core.take_committed_events();
+        let dropped = core.events.take_dropped_events();
+        if dropped > 0 {
+            handle.node.pubsub.events_dropped.fetch_add(dropped, Ordering::Relaxed);
+        }
+        for event in events {
+            event.messages(core.effects.event_classes(), |channel, payload| {
+                handle.node.publish(Message { is_sharded: false, channel, payload }, Forward::EventOf(id));
+            });
         }
     }
 }

@@ -1,12 +1,13 @@
 //! Waits until replies may be sent: for the logs, and in a cluster for the replicas.
 
 use std::cell::RefCell;
+use std::sync::atomic::Ordering;
 use std::task::Waker;
 
 use carousel_protocol::ShardId;
 use carousel_shard::{CommitWait, CommitWaitState, Shard};
 
-use super::{ShardHandle, Since};
+use super::{ShardGuard, ShardHandle, Since};
 
 /// What a reply waits for, on each of its shards.
 pub(crate) type Waits = Vec<(ShardId, CommitWait)>;
@@ -61,29 +62,41 @@ impl CommitWaiters {
     }
 }
 
+impl ShardGuard<'_> {
+    fn await_commits(&self) {
+        if self.handle.shard_count > 1 {
+            self.handle.subscribe(&self.posted().commits);
+        }
+    }
+}
+
 impl ShardHandle {
     /// As [`Self::outcome`], for a task that polls. After `None`, the task is woken when it is worth asking again.
     #[inline]
     pub(crate) fn poll_outcome(
         &self,
         task: &Waker,
-        (shard, wait): (ShardId, CommitWait),
+        shard: ShardId,
+        wait: CommitWait,
         is_overdue: bool,
     ) -> Option<Released> {
-        if !(matches!(wait, CommitWait::Commit { .. }) && self.is_member() && self.try_enter(shard)) {
-            let outcome = self.outcome(shard, wait, is_overdue);
+        if matches!(wait, CommitWait::Commit { .. })
+            && let Some(shard) = self.try_enter(shard)
+            && shard.is_member()
+        {
+            let outcome = outcome_on(&shard.core, wait, is_overdue);
             if outcome.is_none() {
-                self.wake_later(task);
+                let mut waiters = self.commit_waiters.0[shard.id.index()].borrow_mut();
+                if waiters.is_empty() {
+                    shard.await_commits();
+                }
+                waiters.push((wait, task.clone()));
             }
             return outcome;
         }
-        let outcome = outcome_on(&self.core.of(shard), wait, is_overdue);
+        let outcome = self.outcome(shard, wait, is_overdue);
         if outcome.is_none() {
-            let mut waiters = self.commit_waiters.0[shard.index()].borrow_mut();
-            if waiters.is_empty() {
-                self.await_commits_of(shard);
-            }
-            waiters.push((wait, task.clone()));
+            self.wake_later(task);
         }
         outcome
     }
@@ -91,21 +104,15 @@ impl ShardHandle {
     /// Wakes this thread's connections whose waits for a shard have ended.
     pub(super) fn wake_committed(&self, shard: ShardId) {
         let mut waiters = self.commit_waiters.0[shard.index()].borrow_mut();
-        if waiters.is_empty() || !self.try_enter(shard) {
+        if waiters.is_empty() {
             return;
         }
-        let core = self.core.of(shard);
+        let Some(shard) = self.try_enter(shard) else { return };
         waiters
-            .extract_if(.., |(wait, _)| core.hold_state(*wait) != CommitWaitState::Held)
+            .extract_if(.., |(wait, _)| shard.core.hold_state(*wait) != CommitWaitState::Held)
             .for_each(|(_, task)| task.wake());
         if !waiters.is_empty() {
-            self.await_commits_of(shard);
-        }
-    }
-
-    fn await_commits_of(&self, shard: ShardId) {
-        if self.shard_count > 1 {
-            self.subscribe(&self.core.posted(shard).commits);
+            shard.await_commits();
         }
     }
 
@@ -115,37 +122,38 @@ impl ShardHandle {
         if self.is_logged(shard, wait) {
             Some(Ok(()))
         } else {
-            self.outcome_under_mutex(shard, wait, is_overdue)
+            self.ask_shard_for_outcome(shard, wait, is_overdue)
         }
     }
 
     /// Whether it is a wait for logs that has ended. This needs no mutex.
     #[inline]
     fn is_logged(&self, shard: ShardId, wait: CommitWait) -> bool {
+        let durable_iterations = || self.states.posted(shard).durable_iterations.load(Ordering::Acquire);
         match wait {
-            CommitWait::Turn(iteration) => iteration < self.core.durable_iterations(shard),
+            CommitWait::Turn(iteration) => iteration < durable_iterations(),
             CommitWait::AllLogs { iterations, number } => {
-                iterations <= self.core.durable_iterations(shard) && self.node.commit_board.is_logged(number)
+                iterations <= durable_iterations() && self.node.commit_board.is_logged(number)
             }
             _ => wait == CommitWait::None,
         }
     }
 
-    fn outcome_under_mutex(&self, shard: ShardId, wait: CommitWait, is_overdue: bool) -> Option<Released> {
+    fn ask_shard_for_outcome(&self, shard: ShardId, wait: CommitWait, is_overdue: bool) -> Option<Released> {
         let is_for_logs = matches!(wait, CommitWait::Turn(_) | CommitWait::AllLogs { .. });
         if is_for_logs && self.will_end(shard) && !is_overdue {
             return None;
         }
         if let CommitWait::AllLogs { .. } = wait {
-            self.subscribe(&self.core.shared().logged);
+            self.subscribe(&self.states.shared().logged);
         }
-        if !self.try_enter(shard) {
+        let Some(shard) = self.try_enter(shard) else {
             return is_overdue
                 .then(|| Err(b"-NOQUORUM The slot's shard does not answer, outcome unknown\r\n".into()));
-        }
-        let outcome = outcome_on(&self.core.of(shard), wait, is_overdue);
+        };
+        let outcome = outcome_on(&shard.core, wait, is_overdue);
         if outcome.is_none() {
-            self.await_news_of(shard);
+            shard.await_news();
         }
         outcome
     }

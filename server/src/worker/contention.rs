@@ -55,12 +55,12 @@ impl Backoff<'_> {
     pub(crate) fn pause(&mut self) -> bool {
         let handle = self.handle;
         // On a member, a transaction keeps its slots until its logs are written.
-        if handle.shard_count == 1 || self.pauses >= SPINS && handle.is_member() {
+        if handle.shard_count == 1 || self.pauses >= SPINS && handle.is_in_cluster() {
             return false;
         }
         self.pauses += 1;
         if self.pauses <= SPINS {
-            handle.core.let_go();
+            handle.release_mutex();
             (0..16 * self.pauses).for_each(|_| std::hint::spin_loop());
             return true;
         }
@@ -71,7 +71,7 @@ impl Backoff<'_> {
         if now_ns < handle.impatience.until_ns.get() {
             return false;
         }
-        handle.core.let_go();
+        handle.release_mutex();
         std::thread::sleep(NAP);
         true
     }
@@ -108,6 +108,6 @@ impl ShardHandle {
     }
 
     pub(crate) fn claim_pace(&self) -> &ClaimPace {
-        &self.core.shared().claim_pace
+        &self.states.shared().claim_pace
     }
 }

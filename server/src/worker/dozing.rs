@@ -23,7 +23,7 @@ const TICKS_MAX: u32 = 10;
 #[derive(Default)]
 pub(super) struct Dozing {
     idle_ticks: Cell<u32>,
-    /// See [`ShardHandle::activity`].
+    /// See [`super::ShardGuard::activity`].
     activity: Cell<[u64; 6]>,
     alarm: LocalNotify,
 }
@@ -39,10 +39,11 @@ pub(crate) fn control_sender(
         if let ToShard::Lease { version, until_ns } = message
             && node.liveness.shard(shard).is_dozing()
         {
-            let states = cores.clone().for_thread_of(shard);
+            let states = cores.clone().for_this_thread();
             if states.try_take(shard, std::time::Duration::ZERO) {
-                states.borrow_mut().control().grant_lease(version, until_ns);
-                if !states.borrow().has_output() {
+                let mut state = states.lock(shard);
+                state.core.control().grant_lease(version, until_ns);
+                if !state.core.has_output() {
                     return;
                 }
             }
@@ -77,9 +78,10 @@ impl ShardHandle {
     pub(super) async fn next_tick(&self) {
         let (own, ticks) = (&self.dozing, (u32::from(self.shard_count) / SHARDS_PER_TICK).min(TICKS_MAX));
         if ticks > 1 {
-            let activity = self.activity();
+            let shard = self.enter_own();
+            let activity = shard.activity();
             let is_idle =
-                own.activity.replace(activity) == activity && self.core.borrow().stats().session_count() == 0;
+                own.activity.replace(activity) == activity && shard.core.stats().session_count() == 0;
             own.idle_ticks.update(|idle| if is_idle { idle.saturating_add(1) } else { 0 });
         }
         if !self.is_dozing() {

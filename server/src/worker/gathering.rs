@@ -137,7 +137,7 @@ impl Gatherer {
 impl ShardHandle {
     #[inline]
     pub(super) fn gathering(&self) -> &Gathering {
-        &self.core.shared().gathering
+        &self.states.shared().gathering
     }
 
     /// For a connection that has input: the thread that should serve it, if that is another one.

@@ -60,7 +60,7 @@ impl<'a> SearchHost<'a> {
 
 impl Scheduler for SearchHost<'_> {
     fn pause(&self) -> Pending<'_> {
-        self.handle.core.let_go();
+        self.handle.release_mutex();
         Box::pin(async {
             current::yield_now().await;
             self.handle.now();
@@ -82,19 +82,22 @@ impl Host for SearchHost<'_> {
     }
 
     fn read(&self, slot: SlotId, database: Database, read: &mut dyn FnMut(&Table, &KeyHasher)) -> bool {
-        let core = self.handle.core.borrow();
+        let shard = self.handle.enter_own();
+        let core = &shard.core;
         // A locked slot may hold half of a transaction, or have lent its tables.
         let is_free = core.serve(slot) != Serve::Locked;
         is_free.then(|| read(core.tables.table(slot, database), core.tables.hasher())).is_some()
     }
 
     fn has_strays(&self, database: Database) -> bool {
-        let core = self.handle.core.borrow();
+        let shard = self.handle.enter_own();
+        let core = &shard.core;
         core.tables.is_frozen(database) && core.admit_database(database.plain(), false).is_ok()
     }
 
     fn used_slots(&self, database: Database) -> SlotMask {
-        let core = self.handle.core.borrow();
+        let shard = self.handle.enter_own();
+        let core = &shard.core;
         let is_used = |slot: &SlotId| {
             core.serve(*slot) == Serve::Locked || !core.tables.table(*slot, database).is_empty()
         };
@@ -102,20 +105,20 @@ impl Host for SearchHost<'_> {
     }
 
     fn observe(&self, prefixes: Vec<(Database, Vec<u8>)>) {
-        self.handle.core.borrow_mut().tables.observe(prefixes);
+        self.handle.enter_own().core.tables.observe(prefixes);
     }
 
     fn take_changes(&self, note: &mut NoteChange<'_>) {
-        let changes = self.handle.core.borrow_mut().upkeep().take_changes_to_index();
+        let changes = self.handle.enter_own().core.upkeep().take_changes_to_index();
         changes.iter().for_each(|changed| note(changed.slot, changed.database, changed.key.as_deref()));
     }
 
     fn admit(&self, slots: &SlotMask) -> SlotMask {
         let now = self.handle.now();
         let (served, refusal) =
-            self.handle.core.borrow_mut().admit_search(now, slots, &mut self.waits.borrow_mut());
+            self.handle.enter_own().core.admit_search(now, slots, &mut self.waits.borrow_mut());
         self.refusal.replace_with(|earlier| refusal.or(earlier.take()));
-        self.handle.end_batch();
+        self.handle.enter_own().end_batch();
         served
     }
 
@@ -130,12 +133,12 @@ impl ShardHandle {
     pub(crate) fn indexes(&self) -> &Indexes {
         let (indexing, catalog) = (&self.indexing, &self.node.search.catalog);
         let version = catalog.version();
-        if !self.is_loading()
+        if !self.is_node_loading()
             && let before = indexing.version.replace(Some(version))
             && before != Some(version)
         {
             indexing.indexes.follow(&catalog.load(), &SearchHost::new(self, u64::MAX));
-            if before.is_none() || self.is_member() && !indexing.has_started.get() {
+            if before.is_none() || self.is_in_cluster() && !indexing.has_started.get() {
                 indexing.indexes.set_restored();
             }
             indexing.is_due.set();
@@ -162,7 +165,7 @@ impl ShardHandle {
 
     /// The slots that a member must index before it is ready. Call it when its copies have caught up.
     pub(super) fn unindexed_since_start(&self) -> usize {
-        if self.indexing.has_started.get() || !self.is_member() || self.is_loading() {
+        if self.indexing.has_started.get() || !self.is_in_cluster() || self.is_node_loading() {
             return 0;
         }
         self.indexes().collect(&SearchHost::new(self, u64::MAX));
@@ -185,7 +188,7 @@ impl ShardHandle {
         let usage = self.indexing.indexes.usage();
         let bytes: usize = usage.values().map(|one| one.bytes as usize).sum();
         let keys = usage.values().map(|one| one.documents as usize).max().unwrap_or(0);
-        self.core.borrow_mut().tables.set_derived_bytes(bytes, keys, self.indexing.indexes.waiting_keys());
+        self.enter_own().core.tables.set_derived_bytes(bytes, keys, self.indexing.indexes.waiting_keys());
         self.node.search.set_usage(self.id, usage);
         let Indexing { indexes, progress, .. } = &self.indexing;
         let fitting = match self.node.settings().maxmemory as usize / LAG_PART / usize::from(self.shard_count)
@@ -201,7 +204,7 @@ impl ShardHandle {
         }
         let allowed =
             (!indexes.is_empty() && now_ns < progress.get().1 + STALLED_NS).then(|| most.saturating_sub(lag));
-        self.core.borrow_mut().upkeep().set_index_lag(allowed, self.unindexed_slots());
+        self.enter_own().core.upkeep().set_index_lag(allowed, self.unindexed_slots());
         lag > 2 * most
     }
 }
@@ -241,7 +244,7 @@ pub(super) async fn index_loop(handle: Rc<ShardHandle>) {
             drop(turn);
             let before = handle.indexing.progress.get().0;
             hurries = handle.publish_index_usage();
-            handle.end_batch();
+            handle.enter_own().end_batch();
             // Keys may have changed meanwhile, and their writers may be waiting.
             if !has_more && before == handle.indexing.progress.get().0 {
                 break;

@@ -26,7 +26,6 @@ use parking_lot::Mutex;
 
 use super::peer::{hello_to, notice_silence};
 use super::{Cores, Message, ShardHandle};
-use crate::config::Feature;
 
 /// The longest that a frame is deferred; see [`carousel_shard::replication::Primary::release_deferred`].
 const DEFERRAL_MAX: Duration = Duration::from_millis(2);
@@ -133,7 +132,7 @@ pub(crate) fn acceptor(cores: Cores, mailboxes: Vec<Sender<Message>>) -> OnShard
 
 impl ShardHandle {
     pub(super) fn lane_of(&self, shard: ShardId) -> &Arc<SharedLane> {
-        self.core.shared().lane_of(shard)
+        self.states.shared().lane_of(shard)
     }
 
     /// The shards of a shard's lane.
@@ -149,21 +148,16 @@ impl ShardHandle {
         self.id == first_of_lane(self.id)
     }
 
-    /// How new links are carried.
-    pub(super) fn framing(&self) -> Framing {
-        let has_lanes = self.core.borrow().cluster().is_some_and(|state| state.supports(Feature::Lanes));
-        if has_lanes { Framing::Shared } else { Framing::Single }
-    }
-
     /// Opens a link from this thread's shard, and connects first if necessary.
     pub(super) async fn open_link(&self, node: NodeId, shard: ShardId) -> Option<Link> {
-        let (hello, dialer, lane) =
-            (hello_to(self, node, shard)?, self.dialer.get()?.clone(), self.lane_of(self.id));
+        let hello = hello_to(&self.enter_own(), node, shard)?;
+        let dialer = self.dialer.get()?.clone();
+        let lane = self.lane_of(self.id);
         let connect = async move |lane: Arc<SharedLane>, hello: ShardLinkHello, kind, framing| {
             let connection = dialer.for_link(kind, hello.clone()).await?;
             lane.add(hello, (Side::Dialler, framing), connection.stream, connection.is_proven)
         };
-        if self.framing() == Framing::Single {
+        if self.enter_own().framing() == Framing::Single {
             return connect(lane.clone(), hello, LinkKind::Replication, Framing::Single).await;
         }
         let dial = {
@@ -187,7 +181,7 @@ impl ShardHandle {
     /// Sends what the links of a shard's lane have queued.
     pub(super) fn flush_lane(&self, shard: ShardId) {
         let mut traffic = Traffic::default();
-        self.core.let_go();
+        self.release_mutex();
         self.lane_of(shard).connections.flush(&mut traffic);
         self.metrics.peer_out_bytes.add(traffic.out_bytes);
         self.metrics.replica_sends.add(traffic.sends_to_replicas);
@@ -263,7 +257,7 @@ impl ShardHandle {
     /// See [`Lane::tidy`].
     pub(super) fn tidy_lane(&self) {
         if self.is_first_of_lane() {
-            self.core.let_go();
+            self.release_mutex();
             self.lane_of(self.id).connections.tidy();
             self.flush_lane(self.id);
         }
@@ -273,7 +267,7 @@ impl ShardHandle {
     fn read_lane(self: &Rc<Self>, first: ShardId, buffer: &mut Vec<u8>, events: &mut Vec<Event>) -> bool {
         let (lane, mut traffic) = (self.lane_of(first), Traffic::default());
         self.now();
-        self.core.let_go();
+        self.release_mutex();
         if lane.reader() == self.id {
             lane.heartbeats.fetch_add(1, Ordering::Relaxed);
         }
@@ -285,9 +279,9 @@ impl ShardHandle {
         let is_in_lane = |shard: ShardId| shard.0 < self.shard_count && first_of_lane(shard) == first;
         for event in events.drain(..) {
             match event {
-                Event::Input(shard, connection) if is_in_lane(shard) => match self.try_work_for(shard) {
-                    true => self.receive(shard, Some(connection)),
-                    false => self.leave_to_owner(shard),
+                Event::Input(shard, connection) if is_in_lane(shard) => match self.try_enter_for_io(shard) {
+                    Some(mut shard) => shard.receive(Some(connection)),
+                    None => self.leave_to_owner(shard),
                 },
                 Event::Opened(link) if is_in_lane(link.hello().to_shard) => {
                     self.mailboxes[link.hello().to_shard.index()].send(Message::Link(link));
@@ -355,9 +349,9 @@ async fn release_loop(handle: Rc<ShardHandle>) {
             .iter()
             .for_each(|lane| handle.lane_of(*lane).has_deferred_frames.store(false, Ordering::SeqCst));
         for shard in lanes.into_iter().flat_map(|lane| handle.lane_shards(lane)) {
-            if handle.try_work_for(shard) {
-                handle.core.of(shard).primary.release_deferred();
-                handle.send_to_replicas(shard);
+            if let Some(mut shard) = handle.try_enter_for_io(shard) {
+                shard.core.primary.release_deferred();
+                shard.send_to_replicas();
             } else {
                 handle.note_deferred_frames(shard);
             }

@@ -8,6 +8,7 @@ use std::os::fd::AsFd as _;
 use std::rc::Rc;
 use std::time::Duration;
 
+use carousel_cluster::config::Feature;
 use carousel_lane::{Backlog, ConnectionId, Framing, Input, Link, LinkState, Origin, Side};
 use carousel_node::limits::PEER_OUT_BYTES_MAX;
 use carousel_node::liveness::LONG_WRITE_BYTES;
@@ -17,8 +18,9 @@ use carousel_runtime::current;
 use carousel_shard::Shard;
 use carousel_shard::slot::{LinkId, PeerIndex};
 
-use super::ShardHandle;
 use super::peer::{Patience, Protection, REVIEW_PAUSE, is_forbidden, is_from_member, is_gone};
+use super::states::ShardState;
+use super::{ShardGuard, ShardHandle};
 use crate::Now;
 
 /// First pause after a failed dial, and after a lost link.
@@ -104,109 +106,21 @@ fn next_pause(pause: Duration) -> Duration {
 
 impl ShardHandle {
     /// Opens a link from this thread's shard to a replica's, after a pause. It tries until that node is no longer a member.
-    pub(super) fn dial(
-        self: &Rc<Self>,
-        peer: PeerIndex,
-        (node, shard): (NodeId, ShardId),
-        mut pause: Duration,
-    ) {
+    pub(super) fn dial(self: &Rc<Self>, peer: PeerIndex, node: NodeId, remote: ShardId, mut pause: Duration) {
         let handle = self.clone();
         self.spawn_freezable(async move {
-            while !is_gone(&handle, node) {
+            while !is_gone(&handle.enter_own(), node) {
                 current::sleep(pause).await;
-                if let Some(link) = handle.open_link(node, shard).await.filter(|link| handle.allows(link)) {
-                    handle
-                        .core
-                        .links_of(handle.id)
-                        .ends
-                        .insert(Remote::Replica(peer), End::new(link, LinkState::Opening, pause));
-                    return handle.receive(handle.id, None);
+                if let Some(link) = handle.open_link(node, remote).await
+                    && let mut shard = handle.enter_own()
+                    && shard.allows(&link)
+                {
+                    shard.links.ends.insert(Remote::Replica(peer), End::new(link, LinkState::Opening, pause));
+                    return shard.receive(None);
                 }
                 pause = next_pause(pause);
             }
         });
-    }
-
-    /// Takes or closes a link that a remote primary has opened to this thread's shard.
-    pub(super) fn accept(self: &Rc<Self>, link: Link) {
-        let hello = link.hello();
-        if self.allows(&link) && self.may_follow(&hello) {
-            let mut links = self.core.links_of(self.id);
-            links.to_primaries().filter(|older| replaces(&hello, &older.hello())).for_each(Link::close);
-            let id = LinkId(links.accepted);
-            links.accepted += 1;
-            if self.core.borrow_mut().peers().inbound_up(id, hello.from) {
-                links.ends.insert(Remote::Primary(id), End::new(link, LinkState::Open, Duration::ZERO));
-            }
-        }
-        self.receive(self.id, None);
-    }
-
-    /// Closes a link's connection if that is forbidden by now. It may be much older than the link.
-    fn allows(&self, link: &Link) -> bool {
-        let origin @ &Origin { is_proven, is_encrypted, .. } = link.connection().origin();
-        let is_forbidden = is_forbidden(self, origin.peer(), Protection { is_proven, is_encrypted });
-        if is_forbidden {
-            link.connection().close();
-        }
-        !is_forbidden
-    }
-
-    /// This shard's log must work: a replica that cannot acknowledge should be out of sync, so that its primary knows.
-    fn may_follow(&self, hello: &ShardLinkHello) -> bool {
-        let supersedes =
-            |newer: ShardLinkHello| replaces(&newer, hello) && newer.incarnation > hello.incarnation;
-        is_from_member(self, hello)
-            && !self.core.links_of(self.id).to_primaries().map(Link::hello).any(supersedes)
-            && !self.core.borrow().turn.has_lost_log()
-            && self.core.log().as_ref().is_none_or(|log| !log.is_congested())
-    }
-
-    /// Gives a shard what has arrived on one connection or on all, and schedules the end of its iteration. The shard must not be frozen.
-    pub(super) fn receive(self: &Rc<Self>, shard: ShardId, connection: Option<ConnectionId>) {
-        let is_own = shard == self.id;
-        let (mut core, mut links) = (self.core_of(shard), self.core.links_of(shard));
-        let Links { ends, bytes: total_bytes, .. } = &mut *links;
-        ends.retain(|&remote, end| {
-            if connection.is_some_and(|only| only != end.link.connection().id()) {
-                return true;
-            }
-            let may_take = is_own || end.state == LinkState::Open;
-            let may_be_bulk = matches!(remote, Remote::Primary(_)) && core.stats().is_receiving_bulk();
-            let bytes_max = match (is_own, may_be_bulk) {
-                (true, _) => usize::MAX,
-                (false, true) => VISITED_BULK_BYTES_MAX,
-                (false, false) => VISITED_INPUT_BYTES_MAX,
-            };
-            let Some(Input { bytes, state }) = may_take.then(|| end.link.take_input(bytes_max)).flatten()
-            else {
-                self.leave_to_owner(shard);
-                return true;
-            };
-            if let (Remote::Replica(peer), LinkState::Opening, LinkState::Open) = (remote, end.state, state) {
-                core.peers().link_up(peer);
-                end.state = state;
-            }
-            if !bytes.is_empty() && end.state == LinkState::Open {
-                *total_bytes += bytes.len() as u64;
-                end.pause = Duration::ZERO;
-                if may_be_bulk && bytes.len() > VISITED_BULK_BYTES_MAX {
-                    self.time_bulk_input(&mut core, bytes.len(), |core| {
-                        self.apply_input(core, remote, &end.link, bytes)
-                    });
-                } else {
-                    self.apply_input(&mut core, remote, &end.link, bytes);
-                }
-            }
-            match state {
-                LinkState::Closed if is_own => self.end_link(&mut core, remote, end),
-                LinkState::Closed => self.leave_to_owner(shard),
-                LinkState::Opening | LinkState::Open => {}
-            }
-            !is_own || state != LinkState::Closed
-        });
-        self.schedule_end(shard);
-        self.schedule_send(shard);
     }
 
     fn apply_input(&self, core: &mut Shard, remote: Remote, link: &Link, bytes: Vec<u8>) {
@@ -225,15 +139,15 @@ impl ShardHandle {
         }
     }
 
-    fn end_link(self: &Rc<Self>, core: &mut Shard, remote: Remote, end: &End) {
+    fn end_link(&self, core: &mut Shard, remote: Remote, end: &End) {
         match remote {
             Remote::Primary(id) => core.peers().inbound_down(id),
             Remote::Replica(peer) => {
                 core.peers().link_down(peer);
                 let hello = end.link.hello();
-                // The state is borrowed now, and glommio polls a new task at once.
+                // The caller has the shard's guard, and glommio polls a new task at once.
                 let pause = next_pause(end.pause);
-                let dial = move |handle: &Rc<Self>| handle.dial(peer, (hello.to, hello.to_shard), pause);
+                let dial = move |handle: &Rc<Self>| handle.dial(peer, hello.to, hello.to_shard, pause);
                 self.mailboxes[self.id.index()].send(super::Message::Work(Box::new(dial)));
             }
         }
@@ -243,33 +157,130 @@ impl ShardHandle {
         link.close();
         self.leave_to_owner(shard);
     }
+}
 
-    /// Makes a shard stop following its primaries.
-    pub(super) fn drop_primaries(&self, shard: ShardId) {
-        self.core.links_of(shard).to_primaries().for_each(|link| self.close_link(shard, link));
+impl ShardGuard<'_> {
+    /// Takes or closes a link that a remote primary has opened to this thread's shard.
+    pub(super) fn accept(&mut self, link: Link) {
+        let hello = link.hello();
+        if self.allows(&link) && self.may_follow(&hello) {
+            self.links.to_primaries().filter(|older| replaces(&hello, &older.hello())).for_each(Link::close);
+            let id = LinkId(self.links.accepted);
+            self.links.accepted += 1;
+            if self.core.peers().inbound_up(id, hello.from) {
+                self.links.ends.insert(Remote::Primary(id), End::new(link, LinkState::Open, Duration::ZERO));
+            }
+        }
+        self.receive(None);
+    }
+
+    /// Closes a link's connection if that is forbidden by now. It may be much older than the link.
+    fn allows(&self, link: &Link) -> bool {
+        let origin @ &Origin { is_proven, is_encrypted, .. } = link.connection().origin();
+        let is_forbidden = is_forbidden(self, origin.peer(), Protection { is_proven, is_encrypted });
+        if is_forbidden {
+            link.connection().close();
+        }
+        !is_forbidden
+    }
+
+    /// This shard's log must work: a replica that cannot acknowledge should be out of sync, so that its primary knows.
+    fn may_follow(&self, hello: &ShardLinkHello) -> bool {
+        let supersedes =
+            |newer: ShardLinkHello| replaces(&newer, hello) && newer.incarnation > hello.incarnation;
+        is_from_member(self, hello)
+            && !self.links.to_primaries().map(Link::hello).any(supersedes)
+            && !self.core.turn.has_lost_log()
+            && self.log.as_ref().is_none_or(|log| !log.is_congested())
+    }
+
+    /// Gives the shard what has arrived on one connection or on all, and schedules the end of its iteration. The shard must not be frozen.
+    pub(super) fn receive(&mut self, connection: Option<ConnectionId>) {
+        let Self { id: shard, handle, .. } = *self;
+        let is_own = self.is_own();
+        let ShardState { core, links: Links { ends, bytes: total_bytes, .. }, .. } = &mut **self;
+        ends.retain(|&remote, end| {
+            if connection.is_some_and(|only| only != end.link.connection().id()) {
+                return true;
+            }
+            let may_take = is_own || end.state == LinkState::Open;
+            let may_be_bulk = matches!(remote, Remote::Primary(_)) && core.stats().is_receiving_bulk();
+            let bytes_max = match (is_own, may_be_bulk) {
+                (true, _) => usize::MAX,
+                (false, true) => VISITED_BULK_BYTES_MAX,
+                (false, false) => VISITED_INPUT_BYTES_MAX,
+            };
+            let Some(Input { bytes, state }) = may_take.then(|| end.link.take_input(bytes_max)).flatten()
+            else {
+                handle.leave_to_owner(shard);
+                return true;
+            };
+            if let (Remote::Replica(peer), LinkState::Opening, LinkState::Open) = (remote, end.state, state) {
+                core.peers().link_up(peer);
+                end.state = state;
+            }
+            if !bytes.is_empty() && end.state == LinkState::Open {
+                *total_bytes += bytes.len() as u64;
+                end.pause = Duration::ZERO;
+                if may_be_bulk && bytes.len() > VISITED_BULK_BYTES_MAX {
+                    handle.time_bulk_input(core, bytes.len(), |core| {
+                        handle.apply_input(core, remote, &end.link, bytes)
+                    });
+                } else {
+                    handle.apply_input(core, remote, &end.link, bytes);
+                }
+            }
+            match state {
+                LinkState::Closed if is_own => handle.end_link(core, remote, end),
+                LinkState::Closed => handle.leave_to_owner(shard),
+                LinkState::Opening | LinkState::Open => {}
+            }
+            !is_own || state != LinkState::Closed
+        });
+        handle.schedule_end(shard);
+        handle.schedule_send(shard);
+    }
+
+    /// Makes the shard stop following its primaries.
+    pub(super) fn drop_primaries(&self) {
+        self.links.to_primaries().for_each(|link| self.handle.close_link(self.id, link));
+    }
+
+    /// Queues the frames that the shard has for its replicas.
+    pub(super) fn send_to_replicas(&mut self) {
+        let sends = self.core.peers().take_sends();
+        self.queue_for_replicas(sends);
+    }
+
+    pub(super) fn queue_for_replicas(&mut self, sends: Vec<(PeerIndex, Vec<u8>)>) {
+        for (peer, bytes) in sends {
+            self.send(Remote::Replica(peer), bytes);
+        }
+        if self.core.primary.has_deferred() {
+            self.handle.note_deferred_frames(self.id);
+        }
     }
 
     /// Queues bytes for the end of this thread's iteration. If the queue overflows, the link is closed and its copies must resync.
-    pub(super) fn send(&self, shard: ShardId, remote: Remote, bytes: Vec<u8>) {
-        let (mut links, len) = (self.core.links_of(shard), bytes.len());
-        links.bytes += len as u64;
-        let Some(End { link, .. }) = links.ends.get(&remote) else { return };
+    pub(super) fn send(&mut self, remote: Remote, bytes: Vec<u8>) {
+        let len = bytes.len();
+        self.links.bytes += len as u64;
+        let Some(End { link, .. }) = self.links.ends.get(&remote) else { return };
         // These bytes do not count: one large write does not make a replica slow.
         let before = queued_bytes(link.send(bytes));
         if before > PEER_OUT_BYTES_MAX {
-            self.close_link(shard, link);
+            self.handle.close_link(self.id, link);
         } else if before > LAG_CHECKED_BYTES {
-            drop(links);
-            self.drop_slow_replica(shard, self.now(), len);
+            self.drop_slow_replica(self.handle.now(), len);
         }
-        self.schedule_send(shard);
+        self.handle.schedule_send(self.id);
     }
 
     /// Closes the link of the slowest replica if more waits for slow replicas than `maxmemory` allows, apart from the newest bytes. Its
     /// copies are brought into sync again when the link is back.
-    pub(super) fn drop_slow_replica(&self, shard: ShardId, now: Now, newest_bytes: usize) {
-        let Some(bytes_max) = self.node.lag_bytes_per_shard() else { return };
-        let (core, links) = (self.core.of(shard), self.core.links_of(shard));
+    pub(super) fn drop_slow_replica(&self, now: Now, newest_bytes: usize) {
+        let Some(bytes_max) = self.handle.node.lag_bytes_per_shard() else { return };
+        let ShardState { core, links, .. } = &**self;
         let lags = links.to_replicas().filter(|(_, link)| !link.is_closed()).map(|(peer, link)| {
             (
                 core.primary.lag_bytes(
@@ -291,25 +302,33 @@ impl ShardHandle {
             bytes,
             "a replica is too far behind for maxmemory: closing its link to resync it"
         );
-        self.metrics.replicas_dropped.add(1);
-        self.close_link(shard, link);
+        self.handle.metrics.replicas_dropped.add(1);
+        self.handle.close_link(self.id, link);
     }
 
     /// Closes those links of this thread's shard that are forbidden, stuck or outdated. Call it once per [`REVIEW_PAUSE`].
-    pub(super) fn review_links(&self) {
+    pub(super) fn review_links(&mut self) {
+        let Self { id, handle, .. } = *self;
         // After an upgrade, the links move to shared connections one by one, so that writes keep their quorum.
         let mut may_move_one = self.framing() == Framing::Shared;
-        for end in self.core.links_of(self.id).ends.values_mut() {
+        let allowed: Vec<_> = self.links.ends.values().map(|end| self.allows(&end.link)).collect();
+        for (end, is_allowed) in self.links.ends.values_mut().zip(allowed) {
             let connection = end.link.connection();
             let origin @ &Origin { side, framing, .. } = connection.origin();
-            end.patience.review(self, origin.peer(), connection.as_fd());
-            if !self.allows(&end.link)
+            end.patience.review(handle, origin.peer(), connection.as_fd());
+            if !is_allowed
                 || end.is_stuck()
                 || (side, framing) == (Side::Dialler, Framing::Single) && std::mem::take(&mut may_move_one)
             {
-                self.close_link(self.id, &end.link);
+                handle.close_link(id, &end.link);
             }
         }
+    }
+
+    /// How new links are carried.
+    pub(super) fn framing(&self) -> Framing {
+        let has_lanes = self.core.cluster().is_some_and(|state| state.supports(Feature::Lanes));
+        if has_lanes { Framing::Shared } else { Framing::Single }
     }
 }
 

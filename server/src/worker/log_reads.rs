@@ -46,21 +46,23 @@ pub(super) async fn read(handle: Rc<ShardHandle>, asked: LogRead) {
     }
     let (found, error) = found.map_or_else(|error| (None, Some(error)), |found| (Some(found), None));
     let slice = handle.slice(job, demand).await;
-    let is_whole = handle.core.borrow_mut().log().log_was_read(asked, found);
+    let mut shard = handle.enter_own();
+    let is_whole = shard.core.log().log_was_read(asked, found);
     drop(slice);
     match error {
-        Some(error) if !is_whole => handle.log_failed(handle.id, &error),
+        Some(error) if !is_whole => shard.log_failed(&error),
         Some(error) => {
             tracing::info!(%error, "a replica cannot catch up from the log, and gets whole copies")
         }
         None => {}
     }
     handle.node.review_heap();
-    handle.end_batch();
+    shard.end_batch();
 }
 
 async fn read_once(handle: &ShardHandle, read: SlotRead) -> io::Result<SlotRecords> {
-    let reader = handle.core.log().as_ref().and_then(|log| log.reader()).ok_or(io::ErrorKind::NotFound)?;
+    let reader =
+        handle.enter_own().log.as_ref().and_then(|log| log.reader()).ok_or(io::ErrorKind::NotFound)?;
     let (done, found) = oneshot::channel();
     background::spawn(format!("log-read-{}", handle.id), Share::Equal, move || {
         drop(done.send(reader.read(&read)))

@@ -1,14 +1,14 @@
-//! Turns the log on or off while the shard serves: `CONFIG SET appendonly`.
+//! Begins and ends a shard's log: at the start and the stop, and for `CONFIG SET appendonly`.
 
-use std::rc::Rc;
 use std::time::Duration;
 
 use carousel_node::{OpenLog, ToShard};
 use carousel_runtime::current;
-use carousel_wal::{DiskStorage, Log, LogReport};
+use carousel_wal::{AppendError, CloseError, DiskStorage, Log, LogReport};
 
 use super::journal::Journal;
-use super::{Message, ShardHandle};
+use super::states::Phase;
+use super::{Message, ShardGuard, ShardHandle};
 
 /// Polling interval while waiting for running transactions.
 const PAUSE: Duration = Duration::from_millis(1);
@@ -27,50 +27,117 @@ impl ShardHandle {
 
     /// Starts writing to an empty log. A checkpoint must save the existing data.
     pub(super) async fn begin_log(&self, log: Log<DiskStorage>) -> Result<(), String> {
-        if !self.core.borrow().config.has_begun() {
+        if !self.enter_own().core.config.has_begun() {
             return Err("the node has not begun yet".into());
         }
         let mut journal = self.journal_on((log, LogReport::default())).map_err(|error| error.to_string())?;
-        journal.begin(self.incarnation.get())?;
-        self.replace_log(Some(journal));
+        journal.begin(self.enter_own().incarnation)?;
+        self.enter_own().replace_log(Some(journal));
         let until_ns = self.now().mono_ns + TRANSACTIONS_END_NS;
-        loop {
-            self.note_log_position(self.id);
-            // Check and switch in one borrow, because other threads may use the shard's state in between.
-            if self.core.borrow_mut().log().begin_log() {
-                self.publish_metrics();
-                return Ok(());
-            }
+        while !self.enter_own().try_to_use_log() {
             if self.now().mono_ns > until_ns {
-                self.replace_log(None);
+                self.enter_own().replace_log(None);
                 return Err("a transaction does not end".into());
             }
             self.touch();
             current::sleep(PAUSE).await;
         }
+        self.publish_metrics();
+        Ok(())
     }
 
     /// Writes the remaining records and stops logging. A transaction that takes too long may be logged only in part,
     /// and a restart then discards it.
-    pub(super) async fn end_log(self: &Rc<Self>) -> Result<(), String> {
-        if self.core.log().is_none() {
+    pub(super) async fn end_log(&self) -> Result<(), String> {
+        if self.enter_own().log.is_none() {
             return Ok(());
         }
         let until_ns = self.now().mono_ns + TRANSACTIONS_END_NS;
-        while !self.core.borrow().locks.lock_holders().is_empty() && self.now().mono_ns < until_ns {
+        let closed = loop {
+            if let mut shard = self.enter_own()
+                && (shard.core.locks.lock_holders().is_empty() || self.now().mono_ns >= until_ns)
+            {
+                break shard.end_log();
+            }
             current::sleep(PAUSE).await;
-        }
-        let rest = {
-            let mut core = self.core.borrow_mut();
-            let rest = core.end_turn();
-            core.log().end_log();
-            rest
         };
-        let log = self.replace_log(None);
-        let closed = log.map_or(Ok(()), |log| log.close(&rest.log, self.incarnation.get()).map(drop));
-        // Release the replies that waited for the log.
-        self.synced(rest.turn);
         self.publish_metrics();
         closed.map_err(|error| error.to_string())
+    }
+
+    /// Ends the last iteration. Returns whether the log was closed cleanly.
+    pub(super) fn stop(&self) -> bool {
+        self.is_running.set(false);
+        // The server's last log line uses these counters to report unsaved changes.
+        self.publish_metrics();
+        let mut shard = self.enter_own();
+        shard.phase = Phase::Closed;
+        let Some(log) = shard.log.take() else { return true };
+        if !shard.core.config.has_begun() {
+            // Nothing was written, so the previous process's marks are still right for the next start.
+            return true;
+        }
+        let mut rest = shard.core.end_turn();
+        if !rest.set_aside.is_empty() {
+            // Nothing of this iteration was acknowledged, and without it the log keeps the old copies.
+            rest.log.clear();
+        }
+        match log.close(&rest.log, shard.incarnation) {
+            Ok(end) => {
+                self.metrics.log_written.set(end.0);
+                true
+            }
+            Err(error) => {
+                tracing::error!(%error, "the log was not closed cleanly");
+                if matches!(error, CloseError::Sync(_) | CloseError::Append(AppendError::Failed { .. })) {
+                    self.metrics.log_lost.set(1);
+                }
+                false
+            }
+        }
+    }
+}
+
+impl ShardGuard<'_> {
+    /// Replaces the log, and returns the previous one.
+    pub(super) fn replace_log(&mut self, log: Option<Journal>) -> Option<Journal> {
+        self.handle.node.set_log(self.id, log.as_ref().map(|log| (log.salt(), log.progress().clone())));
+        std::mem::replace(&mut self.log, log)
+    }
+
+    /// Tells the state machine the next position in its log.
+    pub(super) fn note_log_position(&mut self) {
+        let Some(log) = &self.log else { return };
+        self.handle.node.shards[self.id.index()].log_written.set(log.progress().written().0);
+        let position = log.next_position();
+        self.core.turn.set_log_position(position);
+    }
+
+    /// Makes the state machine use its new log, unless a transaction is running.
+    fn try_to_use_log(&mut self) -> bool {
+        self.note_log_position();
+        self.core.log().begin_log()
+    }
+
+    fn end_log(&mut self) -> Result<(), CloseError> {
+        let rest = self.core.end_turn();
+        self.core.log().end_log();
+        let closed =
+            self.replace_log(None).map_or(Ok(()), |log| log.close(&rest.log, self.incarnation).map(drop));
+        // Release the replies that waited for the log.
+        self.synced(rest.turn);
+        closed
+    }
+
+    /// Retries writes that failed on a full disk. Not within an iteration: its records already have their log
+    /// positions.
+    pub(super) fn retry_log(&mut self) {
+        if self.core.turn_log_bytes() > 0 {
+            return;
+        }
+        if let Some(Err(error)) = self.log.as_mut().map(Journal::retry) {
+            self.log_failed(&error);
+        }
+        self.note_log_position();
     }
 }

@@ -14,9 +14,9 @@ use carousel_shard::memory::MemoryRules;
 use carousel_shard::{Refusal, Shard};
 use carousel_store as store;
 
-use super::ShardHandle;
 use super::background::Backlog;
 use super::scheduler::{Demand, Job};
+use super::{ShardGuard, ShardHandle};
 use crate::Now;
 
 /// While many keys are due, a step of expiry looks at only this many.
@@ -35,6 +35,51 @@ pub(super) struct MemoryWork {
     must_defrag: LocalNotify,
 }
 
+/// A shard's memory, as threads see it that cannot enter the shard.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum MemoryVerdict {
+    #[default]
+    Sufficient,
+    /// Later settings may have raised the limit.
+    Full { settings_version: u64 },
+}
+
+impl ShardGuard<'_> {
+    /// Checks memory for commands that may grow these slots, and evicts as before a command.
+    ///
+    /// # Errors
+    /// The shard is out of memory and cannot evict, or the write must wait for evictions.
+    pub(crate) fn make_room(&mut self, now: Now, slots: &[SlotId]) -> Result<(), Refusal> {
+        let (core, log) = self.core_and_log();
+        core.make_room(now, &|bytes| log.reserve(bytes))?;
+        if slots.iter().any(|slot| core.memory.has_full_replica(&core.slots, *slot)) {
+            return Err(Refusal::OutOfMemory);
+        }
+        slots.iter().try_for_each(|slot| core.admit_by_replicas(Flags::DENYOOM, *slot))
+    }
+
+    /// Updates the memory limit and the eviction rules.
+    pub(super) fn refresh_memory_rules(&mut self) {
+        let handle = self.handle;
+        let settings = handle.node.settings();
+        let (scope, order) = settings.maxmemory_policy.scope_and_order();
+        let samples = (settings.maxmemory_samples as usize).min(limits::EVICT_SAMPLES_MAX);
+        let limit_bytes = handle.node.limit_for_keys(self.is_member()).map(|bytes| bytes as usize);
+        let eviction = EvictionRules { scope, order, samples };
+        let rules =
+            MemoryRules { limit_bytes, eviction, tracking: settings.tracking(), packing: settings.packing() };
+        let core = &mut self.core;
+        core.upkeep().set_memory(handle.now(), rules);
+        core.config.options.limits.feed_bytes = handle.node.feed_bytes_per_shard();
+        core.upkeep().set_tail_bytes(handle.node.tail_bytes_per_shard());
+        core.rules.reply_bytes_max = handle.settings().output_bytes_max;
+        *self.posted().memory.lock() = match self.core.memory.is_out_of_memory() {
+            true => MemoryVerdict::Full { settings_version: handle.settings().version },
+            false => MemoryVerdict::Sufficient,
+        };
+    }
+}
+
 impl ShardHandle {
     /// Checks memory for commands that may grow these slots. Their shards evict as they do before a command.
     ///
@@ -46,11 +91,10 @@ impl ShardHandle {
             return Ok(());
         }
         for slot in slots {
-            let shard = self.owner(slot);
             // The request will wait for a busy shard, and check again.
-            if self.try_enter(shard) {
-                let made = self.make_room_on(shard, now, &[slot]);
-                self.leave(shard);
+            if let Some(mut shard) = self.try_enter(self.owner(slot)) {
+                let made = shard.make_room(now, &[slot]);
+                shard.end_batch();
                 made.or_else(|refusal| if refusal.waits() { Ok(()) } else { Err(refusal) })?;
             }
         }
@@ -60,35 +104,24 @@ impl ShardHandle {
     /// Whether any memory limit applies. A replica may have one although this node has none.
     #[inline]
     pub(crate) fn may_need_room(&self) -> bool {
-        self.has_memory_limit.get() || self.has_other_members()
+        self.settings().has_memory_limit || self.has_other_members()
     }
 
-    /// As [`Self::make_room`], for slots of one shard.
-    ///
-    /// # Errors
-    /// As [`Self::make_room`], or the write must wait for evictions.
-    pub(crate) fn make_room_on(&self, shard: ShardId, now: Now, slots: &[SlotId]) -> Result<(), Refusal> {
-        let mut core = self.core_of(shard);
-        core.make_room(now, &|bytes| self.reserve_log_of(shard, bytes))?;
-        if slots.iter().any(|slot| core.memory.has_full_replica(&core.slots, *slot)) {
-            return Err(Refusal::OutOfMemory);
-        }
-        slots.iter().try_for_each(|slot| core.admit_by_replicas(Flags::DENYOOM, *slot))
-    }
-
-    /// Whether a shard was out of memory at its last tick, under the current settings.
+    /// Whether a shard was out of memory at its last tick, under the current settings. This does not enter the shard.
     pub(crate) fn was_out_of_memory(&self, shard: ShardId) -> bool {
-        self.node.shards[shard.index()].out_of_memory.get() == 1 + self.node.settings.version()
+        *self.states.posted(shard).memory.lock()
+            == MemoryVerdict::Full { settings_version: self.node.settings.version() }
     }
 
     /// Looks at so many keys, and removes those that are due. Returns whether many were.
     fn expire_some(&self, keys: usize) -> bool {
         let now = self.now();
-        if !self.may_remove(now) || !self.node.expires_actively.load(Ordering::Relaxed) {
+        let mut shard = self.enter_own();
+        if !shard.may_remove(now) || !self.node.expires_actively.load(Ordering::Relaxed) {
             return false;
         }
-        let has_more = self.watch_time(event::EXPIRE_CYCLE, || self.core.borrow_mut().expire(now, keys));
-        self.end_batch();
+        let has_more = self.watch_time(event::EXPIRE_CYCLE, || shard.core.expire(now, keys));
+        shard.end_batch();
         has_more
     }
 
@@ -107,33 +140,12 @@ impl ShardHandle {
         store::sweep(pieces) | self.node.tracking.table(self.id).sweep(pieces)
     }
 
-    /// Updates a shard's memory limit and eviction rules.
-    pub(super) fn refresh_memory_rules(&self, shard: ShardId) {
-        let settings = self.node.settings();
-        let (scope, order) = settings.maxmemory_policy.scope_and_order();
-        let samples = (settings.maxmemory_samples as usize).min(limits::EVICT_SAMPLES_MAX);
-        let limit_bytes = self.node.limit_for_keys(self.is_member()).map(|bytes| bytes as usize);
-        let eviction = EvictionRules { scope, order, samples };
-        let rules =
-            MemoryRules { limit_bytes, eviction, tracking: settings.tracking(), packing: settings.packing() };
-        let mut core = self.core.of(shard);
-        core.upkeep().set_memory(self.now(), rules);
-        core.config.options.limits.feed_bytes = self.node.feed_bytes_per_shard();
-        core.upkeep().set_tail_bytes(self.node.tail_bytes_per_shard());
-        self.node.shards[shard.index()].out_of_memory.set(if core.memory.is_out_of_memory() {
-            1 + self.settings_version.get()
-        } else {
-            0
-        });
-        core.rules.reply_bytes_max = self.output_bytes_max();
-    }
-
     /// Frees some garbage, and wakes the tasks that have work.
     pub(super) fn tick_memory(&self) {
         if self.free_some() {
             self.memory.garbage.has_work.set();
         }
-        if Defragmenter::is_due(&self.node, self.id) && !self.is_loading() {
+        if Defragmenter::is_due(&self.node, self.id) && !self.enter_own().is_loading() {
             self.memory.must_defrag.set();
         }
     }
@@ -180,8 +192,8 @@ pub(super) async fn defrag_loop(handle: Rc<ShardHandle>) {
                 slice_ns: Some((node.settings().active_defrag_cycle_us * 1000).max(DEFRAG_SLICE_NS_MIN)),
             };
             let slice = handle.slice(Job::Defragmentation, demand).await;
-            defragmenter.work(node, &mut handle.core.borrow_mut(), slice.left_ns());
-            handle.core.let_go();
+            defragmenter.work(node, &mut handle.enter_own().core, slice.left_ns());
+            handle.release_mutex();
             if effort >= URGENT_PERCENT {
                 handle.free_some();
                 node.review_heap();

@@ -11,7 +11,7 @@ use carousel_shard::Membership;
 use carousel_tls::ShardStream;
 use rustix::net::sockopt;
 
-use super::{ShardHandle, either};
+use super::{ShardGuard, ShardHandle, either};
 use crate::platform;
 
 /// How often a connection is checked.
@@ -60,7 +60,8 @@ pub(crate) async fn connect(
     node: NodeId,
     shard: ShardId,
 ) -> Option<(ShardStream, Protection)> {
-    let connection = handle.dialer.get()?.for_link(kind, hello_to(handle, node, shard)?).await?;
+    let hello = hello_to(&handle.enter_own(), node, shard)?;
+    let connection = handle.dialer.get()?.for_link(kind, hello).await?;
     let protection =
         Protection { is_proven: connection.is_proven, is_encrypted: connection.stream.is_encrypted() };
     let stream = connection.stream.adopt().ok()?;
@@ -74,18 +75,19 @@ async fn until_forbidden(
     socket: BorrowedFd<'_>,
 ) {
     let mut patience = Patience::default();
-    while !is_forbidden(handle, node, protection) {
+    while !is_forbidden(&handle.enter_own(), node, protection) {
         current::sleep(REVIEW_PAUSE).await;
         patience.review(handle, node, socket);
     }
-    if is_gone(handle, node) {
+    if is_gone(&handle.enter_own(), node) {
         current::sleep(REMOVAL_GRACE).await;
     }
 }
 
 /// Whether the peer is no longer a member, or the connection lacks a protection that is now required.
-pub(super) fn is_forbidden(handle: &ShardHandle, node: NodeId, protection: Protection) -> bool {
-    is_gone(handle, node)
+pub(super) fn is_forbidden(shard: &ShardGuard<'_>, node: NodeId, protection: Protection) -> bool {
+    let handle = shard.handle;
+    is_gone(shard, node)
         || !protection.is_proven && handle.dialer.get().is_some_and(|dialer| dialer.guard().is_required())
         || !protection.is_encrypted && handle.node.tls.load().is_between_nodes()
 }
@@ -107,8 +109,8 @@ impl Patience {
 }
 
 /// The hello for a peer. `None` while this process is not registered or the peer is unknown.
-pub(super) fn hello_to(handle: &ShardHandle, node: NodeId, shard: ShardId) -> Option<ShardLinkHello> {
-    let core = handle.core.borrow();
+pub(super) fn hello_to(from: &ShardGuard<'_>, node: NodeId, shard: ShardId) -> Option<ShardLinkHello> {
+    let core = &from.core;
     let Membership::Member { state, incarnation: Some(incarnation) } = &core.config.standing else {
         return None;
     };
@@ -120,7 +122,7 @@ pub(super) fn hello_to(handle: &ShardHandle, node: NodeId, shard: ShardId) -> Op
         cluster_id: state.cluster_id?,
         from: core.config.options.me,
         incarnation: *incarnation,
-        from_shard: handle.id,
+        from_shard: from.id,
         to: node,
         to_shard: shard,
         has_secret: false, // the dialer knows
@@ -128,18 +130,18 @@ pub(super) fn hello_to(handle: &ShardHandle, node: NodeId, shard: ShardId) -> Op
 }
 
 /// The peer, or this node, was removed from the cluster.
-pub(super) fn is_gone(handle: &ShardHandle, node: NodeId) -> bool {
-    let core = handle.core.borrow();
+pub(super) fn is_gone(shard: &ShardGuard<'_>, node: NodeId) -> bool {
+    let core = &shard.core;
     core.cluster()
         .is_some_and(|state| state.removed.contains(&node) || state.removed.contains(&core.config.options.me))
 }
 
 /// Whether the dialler is the current process of a member, and addresses this shard.
-pub(crate) fn is_from_member(handle: &ShardHandle, hello: &ShardLinkHello) -> bool {
-    let core = handle.core.borrow();
+pub(crate) fn is_from_member(shard: &ShardGuard<'_>, hello: &ShardLinkHello) -> bool {
+    let core = &shard.core;
     let Some(state) = core.cluster() else { return false };
     state.cluster_id == Some(hello.cluster_id)
         && hello.to == core.config.options.me
-        && hello.to_shard == handle.id
+        && hello.to_shard == shard.id
         && state.members.get(&hello.from).is_some_and(|member| member.incarnation <= hello.incarnation)
 }

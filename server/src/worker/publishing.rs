@@ -5,8 +5,9 @@ use carousel_shard::memory::ReplicationBytes;
 use carousel_shard::survey::Survey;
 use carousel_store as store;
 
-use super::ShardHandle;
 use super::journal::Journal;
+use super::states::ShardState;
+use super::{ShardGuard, ShardHandle};
 
 /// A shard that has been idle for this many periods reads its slots only once in as many.
 const IDLE_PERIODS: u64 = 5;
@@ -42,7 +43,7 @@ pub(super) struct Publications {
 
 impl Publisher {
     pub(super) fn begin_period(&mut self, handle: &ShardHandle) {
-        let before = std::mem::replace(&mut self.activity, handle.activity());
+        let before = std::mem::replace(&mut self.activity, handle.enter_own().activity());
         self.idle_periods = if before == self.activity { self.idle_periods + 1 } else { 0 };
         let is_due = self.idle_periods < IDLE_PERIODS || self.idle_periods.is_multiple_of(IDLE_PERIODS);
         if is_due && matches!(self.next, Pass::None) {
@@ -56,18 +57,18 @@ impl Publisher {
             Pass::Keys => {
                 handle.publish_key_counts();
                 // Only a new state gives this shard an incomplete copy.
-                let version = handle.core.borrow().cluster().map_or(0, |state| state.version);
+                let version = handle.enter_own().core.cluster().map_or(0, |state| state.version);
                 if std::mem::replace(&mut self.counted_version, version) != version {
-                    handle.publish_incomplete_copies();
+                    handle.enter_own().publish_incomplete_copies();
                 }
-                if handle.is_member() {
+                if handle.enter_own().is_member() {
                     Pass::Survey(Survey::default(), handle.publications.get())
                 } else {
                     Pass::None
                 }
             }
             Pass::Survey(mut survey, publications) => {
-                if !handle.core.borrow_mut().upkeep().survey_step(handle.now(), &mut survey, SURVEY_TICKS) {
+                if !handle.enter_own().core.upkeep().survey_step(handle.now(), &mut survey, SURVEY_TICKS) {
                     Pass::Survey(survey, publications)
                 } else {
                     if publications.lag == handle.publications.get().lag {
@@ -85,53 +86,14 @@ impl Publisher {
     }
 }
 
-impl ShardHandle {
-    /// Publishes all figures.
-    pub(crate) fn publish_metrics(&self) {
-        self.publish_incomplete_copies();
-        if self.is_member() {
-            self.publish_replication_bytes(self.core.borrow().stats().replication_bytes());
-            self.publications.update(|counts| Publications { bytes: counts.bytes + 1, ..counts });
-        }
-        self.publish_for_status();
-    }
-
-    /// Publishes what the cluster's status shows. Operators poll that during moves.
-    pub(crate) fn publish_for_status(&self) {
-        self.publish_key_counts();
-        if self.is_member() {
-            self.metrics.set_replica_lag(self.core.borrow().stats().replica_lag(self.now()));
-            self.metrics
-                .slots_lacking_copy
-                .set(self.core.borrow().stats().slots_lacking_copy(self.now()) as u64);
-            self.publications.update(|counts| Publications { lag: counts.lag + 1, ..counts });
-        }
-        self.publish_counters();
-    }
-
-    pub(crate) fn publish_key_counts(&self) {
-        let mut core = self.core.borrow_mut();
-        core.upkeep().count_led_slots();
-        let databases = core.stats().keys_by_database();
-        self.metrics.keys.set(core.stats().keys_held());
-        self.metrics.keys_led.set(databases.iter().map(|of| of.keys).sum());
-        self.metrics.set_databases(databases);
-    }
-
+impl ShardGuard<'_> {
     fn publish_incomplete_copies(&self) {
-        self.metrics.copies_not_whole.set(self.core.borrow().stats().copies_not_whole() as u64);
-    }
-
-    fn publish_replication_bytes(&self, bytes: ReplicationBytes) {
-        self.metrics.backlog_bytes.set(bytes.backlog as u64);
-        self.metrics.pending_bytes.set(bytes.pending as u64);
-        self.metrics.incoming_bytes.set(bytes.incoming as u64);
-        self.metrics.slot_state_bytes.set(bytes.slots as u64);
+        self.handle.metrics.copies_not_whole.set(self.core.stats().copies_not_whole() as u64);
     }
 
     /// Figures that change whenever the key counts or the replicas' lag may have changed.
     pub(super) fn activity(&self) -> [u64; 6] {
-        let (core, links) = (self.core.borrow(), self.core.links_of(self.id));
+        let ShardState { core, links, .. } = &**self;
         [
             core.stats().changes(),
             core.tables.used_bytes() as u64,
@@ -141,23 +103,67 @@ impl ShardHandle {
             core.primary.ack_wait_ns(),
         ]
     }
+}
+
+impl ShardHandle {
+    /// Publishes all figures.
+    pub(crate) fn publish_metrics(&self) {
+        let shard = self.enter_own();
+        shard.publish_incomplete_copies();
+        if shard.is_member() {
+            self.publish_replication_bytes(shard.core.stats().replication_bytes());
+            self.publications.update(|counts| Publications { bytes: counts.bytes + 1, ..counts });
+        }
+        drop(shard);
+        self.publish_for_status();
+    }
+
+    /// Publishes what the cluster's status shows. Operators poll that during moves.
+    pub(crate) fn publish_for_status(&self) {
+        self.publish_key_counts();
+        let shard = self.enter_own();
+        if shard.is_member() {
+            self.metrics.set_replica_lag(shard.core.stats().replica_lag(self.now()));
+            self.metrics.slots_lacking_copy.set(shard.core.stats().slots_lacking_copy(self.now()) as u64);
+            self.publications.update(|counts| Publications { lag: counts.lag + 1, ..counts });
+        }
+        drop(shard);
+        self.publish_counters();
+    }
+
+    pub(crate) fn publish_key_counts(&self) {
+        let mut shard = self.enter_own();
+        let core = &mut shard.core;
+        core.upkeep().count_led_slots();
+        let databases = core.stats().keys_by_database();
+        self.metrics.keys.set(core.stats().keys_held());
+        self.metrics.keys_led.set(databases.iter().map(|of| of.keys).sum());
+        self.metrics.set_databases(databases);
+    }
+
+    fn publish_replication_bytes(&self, bytes: ReplicationBytes) {
+        self.metrics.backlog_bytes.set(bytes.backlog as u64);
+        self.metrics.pending_bytes.set(bytes.pending as u64);
+        self.metrics.incoming_bytes.set(bytes.incoming as u64);
+        self.metrics.slot_state_bytes.set(bytes.slots as u64);
+    }
 
     fn publish_counters(&self) {
-        let behind = self.core.borrow_mut().upkeep().copies_behind();
+        let behind = self.enter_own().core.upkeep().copies_behind();
         self.metrics.copies_behind.set(if behind > 0 { behind } else { self.unindexed_since_start() } as u64);
-        let core = self.core.borrow();
+        let shard = self.enter_own();
+        let ShardState { core, links, log, .. } = &*shard;
         let counted = core.tables.counters();
         self.metrics.keyspace_hits.set(counted.hits);
         self.metrics.keyspace_misses.set(counted.misses);
         // This reads every slot, so only a shard that is catching up repeats it on every tick.
         if self.metrics.copies_not_whole.get() > 0 {
-            self.publish_incomplete_copies();
+            shard.publish_incomplete_copies();
         }
         self.metrics.plan_keys.set(core.stats().counters().plan_keys_sent);
         self.metrics.plan_bytes.set(core.stats().counters().plan_bytes_sent);
         self.metrics.used_bytes.set(core.tables.used_bytes() as u64);
-        let queued: usize =
-            self.core.links_of(self.id).to_replicas().map(|(_, link)| link.backlog().memory_bytes).sum();
+        let queued: usize = links.to_replicas().map(|(_, link)| link.backlog().memory_bytes).sum();
         self.metrics.replica_records.set(core.stats().counters().records_sent);
         self.metrics.link_bytes.set((queued + core.primary.in_flight_bytes()) as u64);
         self.metrics.full_replicas.set(core.memory.full_replicas() as u64);
@@ -178,7 +184,6 @@ impl ShardHandle {
         self.metrics.busiest_turn.note(turns::take_busiest().as_nanos() as u64);
         self.metrics.changes.set(core.stats().changes());
         self.metrics.log_lost.set(core.turn.has_lost_log().into());
-        let log = self.core.log();
         let of_log = |figure: fn(&Journal) -> u64| log.as_ref().map_or(0, figure);
         self.metrics.log_full.set(of_log(|log| log.is_full().into()));
         self.metrics.log_bytes.set(of_log(Journal::bytes_to_replay));

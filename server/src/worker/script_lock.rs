@@ -79,7 +79,7 @@ pub(crate) struct ScriptLock(Rc<ShardHandle>);
 
 impl Drop for ScriptLock {
     fn drop(&mut self) {
-        let mut turns = self.0.core.shared().script_turns.lock();
+        let mut turns = self.0.states.shared().script_turns.lock();
         turns.is_held = false;
         let next = turns.threads.front().copied();
         drop(turns);
@@ -100,7 +100,7 @@ impl Drop for Ticket<'_> {
 impl ShardHandle {
     /// Takes the node's script lock.
     pub(crate) async fn lock_scripts(self: &Rc<Self>) -> ScriptLock {
-        let (turns, queue, mut backoff) = (&self.core.shared().script_turns, &self.scripts, self.backoff());
+        let (turns, queue, mut backoff) = (&self.states.shared().script_turns, &self.scripts, self.backoff());
         loop {
             let mut turns = turns.lock();
             if turns.try_take(self.id, false, clock::now_ns) {
@@ -139,7 +139,7 @@ impl ShardHandle {
             return;
         }
         self.stay_awake();
-        let mut turns = self.core.shared().script_turns.lock();
+        let mut turns = self.states.shared().script_turns.lock();
         if self.scripts.changes_seen.replace(turns.changes) == turns.changes && !turns.is_held {
             let threads = [turns.end_turn(), turns.threads.front().copied()];
             drop(turns);
@@ -153,8 +153,11 @@ pub(super) async fn review_loop(handle: Rc<ShardHandle>) {
     loop {
         handle.scripts.needs_review.wait().await;
         let waiting = handle.scripts.waiting.borrow();
-        let next =
-            handle.core.shared().script_turns.lock().review(handle.id, !waiting.is_empty(), clock::now_ns());
+        let next = handle.states.shared().script_turns.lock().review(
+            handle.id,
+            !waiting.is_empty(),
+            clock::now_ns(),
+        );
         match next {
             Some(thread) if thread != handle.id => handle.ask_for_review(thread),
             Some(_) => waiting.values().take(1).for_each(Waker::wake_by_ref),

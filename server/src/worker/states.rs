@@ -1,17 +1,17 @@
 //! The mutex around each shard's state, and one thread's access to those states.
 //!
-//! Any shard's thread may use any shard's state. A thread holds at most one mutex, so there is no deadlock. It keeps that mutex
-//! until it needs another one, sends replies, polls for I/O or sleeps. See `docs/decisions/0023-any-thread-uses-any-shard.md`.
+//! Requests in a row mostly use the same shard. So the mutex is *cached*: it stays locked after a [guard](super::guard) is dropped,
+//! until the thread needs another one, sends replies, polls for I/O or sleeps. That only saves time, and no code may rely on it.
+//! See `docs/decisions/0023-any-thread-uses-any-shard.md`.
 
-use std::cell::{Cell, Ref, RefCell, RefMut};
-use std::collections::VecDeque;
+use std::cell::{Cell, RefCell, RefMut};
 use std::marker::PhantomData;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::time::Duration;
 
 use carousel_lane::LANE_SHARDS;
-use carousel_protocol::ShardId;
+use carousel_protocol::{Incarnation, ShardId};
 use carousel_runtime::points::point;
 use carousel_shard::Shard;
 use futures::channel::mpsc::UnboundedSender;
@@ -21,38 +21,53 @@ use parking_lot::{RawMutex, RwLock};
 
 use super::Wakeup;
 use super::contention::ClaimPace;
+use super::durability::Durability;
 use super::gathering::Gathering;
-use super::iteration_end::Unsynced;
 use super::journal::Journal;
 use super::lanes::SharedLane;
 use super::link::Links;
+use super::memory::MemoryVerdict;
 use super::signal::Signal;
 
 /// Attempts to take a mutex before the thread sleeps. They last a few microseconds, as long as a batch of small requests.
 const SPINS: usize = 200;
 
-/// A shard's state, behind its mutex.
+/// Everything that a shard's mutex protects.
+pub(crate) struct ShardState {
+    /// The state machine.
+    pub(crate) core: Shard,
+    pub(super) log: Option<Journal>,
+    pub(super) links: Links,
+    pub(super) durability: Durability,
+    /// The reply channel of each connection that is blocked on one of its keys.
+    pub(super) blocked_clients: HashMap<u64, UnboundedSender<Wakeup>>,
+    pub(super) phase: Phase,
+    /// The number of this process, once it has begun.
+    pub(super) incarnation: Incarnation,
+}
+
+/// Where a shard is between the start and the end of its process.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Phase {
+    Loading,
+    Open,
+    /// Its log is closed. Other threads may still change it, but nothing of that becomes durable.
+    Closed,
+}
+
 #[repr(align(128))]
 struct Guarded {
     mutex: RawMutex,
-    core: RefCell<Shard>,
-    log: RefCell<Option<Journal>>,
-    links: RefCell<Links>,
-    /// Iterations that are not durable yet, with the messages to send afterwards.
-    unsynced: RefCell<VecDeque<Unsynced>>,
-    /// The reply channel of each connection that is blocked on one of its keys.
-    blocked: RefCell<HashMap<u64, UnboundedSender<Wakeup>>>,
-    /// The shard has stopped, and its log is closed.
-    is_closed: Cell<bool>,
+    state: RefCell<ShardState>,
 }
 
-// SAFETY: the cells are reached only through `States::enter`, which holds `mutex`. `States::let_go` releases it only when no
-// borrow of a cell is left. Their contents are `Send`, as asserted below.
+// SAFETY: `States` uses the cell only while it holds `mutex`, and releases that only when no borrow of the cell is left. The state is
+// `Send`, as asserted below.
 unsafe impl Sync for Guarded {}
 
 const _: () = {
     const fn is_send<T: Send>() {}
-    is_send::<(Shard, Journal, Links, Unsynced, Wakeup)>();
+    is_send::<ShardState>();
 };
 
 /// What other threads may know of a shard without its mutex.
@@ -60,7 +75,9 @@ const _: () = {
 #[repr(align(128))]
 pub(super) struct Posted {
     /// See [`carousel_shard::turn::Turn::durable_iterations`].
-    durable_iterations: AtomicU64,
+    pub(super) durable_iterations: AtomicU64,
+    /// Whether it was out of memory at its last tick.
+    pub(super) memory: parking_lot::Mutex<MemoryVerdict>,
     /// Raised when the mutex is released.
     pub(super) released: Signal,
     /// Raised when the shard has news for waiting requests.
@@ -106,14 +123,17 @@ pub struct Cores(Arc<Shared>);
 impl Cores {
     /// Wraps the shards of a starting node.
     pub fn new(shards: impl IntoIterator<Item = Shard>) -> Self {
-        let guard = |shard| Guarded {
+        let guard = |core| Guarded {
             mutex: RawMutex::INIT,
-            core: RefCell::new(shard),
-            log: RefCell::default(),
-            links: RefCell::default(),
-            unsynced: RefCell::default(),
-            blocked: RefCell::default(),
-            is_closed: Cell::new(false),
+            state: RefCell::new(ShardState {
+                core,
+                log: None,
+                links: Links::default(),
+                durability: Durability::default(),
+                blocked_clients: HashMap::new(),
+                phase: Phase::Loading,
+                incarnation: Incarnation::default(),
+            }),
         };
         let guarded: Box<[_]> = shards.into_iter().map(guard).collect();
         let posted = guarded.iter().map(|_| Posted::default()).collect();
@@ -144,79 +164,40 @@ impl Cores {
         self.0.guarded.len()
     }
 
-    /// The access for the thread of this shard.
-    pub fn for_thread_of(self, own: ShardId) -> States {
-        States { shared: self.0, own, held: Cell::new(None), is_of_one_thread: PhantomData }
+    /// The access of the calling thread.
+    pub(super) fn for_this_thread(self) -> States {
+        States {
+            shared: self.0,
+            held: Cell::new(None),
+            is_kept: Cell::new(false),
+            is_of_one_thread: PhantomData,
+        }
     }
 }
 
-/// One thread's access to the shards' states. It works like a `RefCell` per shard whose first borrow takes the mutex.
-///
-/// No borrow may last across an await, or across the use of another shard.
-pub struct States {
+/// One thread's access to the shards' states. It holds at most one mutex.
+pub(super) struct States {
     shared: Arc<Shared>,
-    own: ShardId,
     held: Cell<Option<ShardId>>,
+    /// A [`KeptShard`](super::KeptShard) forbids releasing the mutex.
+    is_kept: Cell<bool>,
     is_of_one_thread: PhantomData<*const ()>,
 }
 
 impl States {
-    /// Borrows the state machine of this thread's shard.
+    /// Borrows a shard's state. Blocks while another thread holds its mutex, and panics while this one has any state borrowed.
     #[inline]
-    pub fn borrow(&self) -> Ref<'_, Shard> {
-        self.enter(self.own).core.borrow()
-    }
-
-    /// Borrows it mutably.
-    #[inline]
-    pub fn borrow_mut(&self) -> RefMut<'_, Shard> {
-        self.of(self.own)
-    }
-
-    /// Borrows the log of this thread's shard.
-    #[inline]
-    pub(crate) fn log(&self) -> RefMut<'_, Option<Journal>> {
-        self.log_of(self.own)
-    }
-
-    /// Borrows a shard's state machine. Blocks while another thread holds it.
-    #[inline]
-    pub(super) fn of(&self, shard: ShardId) -> RefMut<'_, Shard> {
-        self.enter(shard).core.borrow_mut()
-    }
-
-    #[inline]
-    pub(super) fn log_of(&self, shard: ShardId) -> RefMut<'_, Option<Journal>> {
-        self.enter(shard).log.borrow_mut()
-    }
-
-    pub(super) fn links_of(&self, shard: ShardId) -> RefMut<'_, Links> {
-        self.enter(shard).links.borrow_mut()
-    }
-
-    pub(super) fn unsynced_of(&self, shard: ShardId) -> RefMut<'_, VecDeque<Unsynced>> {
-        self.enter(shard).unsynced.borrow_mut()
-    }
-
-    pub(super) fn blocked_of(&self, shard: ShardId) -> RefMut<'_, HashMap<u64, UnboundedSender<Wakeup>>> {
-        self.enter(shard).blocked.borrow_mut()
-    }
-
-    /// Marks this thread's shard as stopped. Other threads may still change it, but nothing of that becomes durable.
-    pub(super) fn close(&self) {
-        self.enter(self.own).is_closed.set(true);
-    }
-
-    pub(super) fn is_closed(&self, shard: ShardId) -> bool {
-        self.enter(shard).is_closed.get()
-    }
-
-    #[inline]
-    fn enter(&self, shard: ShardId) -> &Guarded {
+    #[track_caller]
+    pub(super) fn lock(&self, shard: ShardId) -> RefMut<'_, ShardState> {
         if !self.holds(shard) {
             self.take(shard);
         }
-        &self.shared.guarded[shard.index()]
+        self.shared.guarded[shard.index()].state.borrow_mut()
+    }
+
+    #[inline]
+    pub(super) fn set_kept(&self, is_kept: bool) {
+        self.is_kept.set(is_kept);
     }
 
     #[inline(never)]
@@ -233,9 +214,9 @@ impl States {
         self.held.get() == Some(shard)
     }
 
-    /// Whether any thread holds it.
-    pub(super) fn is_taken(&self, shard: ShardId) -> bool {
-        self.shared.guarded[shard.index()].mutex.is_locked()
+    /// Takes a shard's mutex if no thread holds it.
+    pub(super) fn take_if_free(&self, shard: ShardId) -> bool {
+        !self.shared.guarded[shard.index()].mutex.is_locked() && self.try_take(shard, Duration::ZERO)
     }
 
     /// Takes a shard's mutex if it becomes free within a few microseconds plus `patience`.
@@ -243,7 +224,7 @@ impl States {
         if self.holds(shard) {
             return true;
         }
-        self.let_go();
+        self.release();
         point();
         let mutex = &self.shared.guarded[shard.index()].mutex;
         let spin = |_| {
@@ -257,25 +238,31 @@ impl States {
         is_taken
     }
 
-    /// Releases the mutex that this thread holds. Call it before a system call or other work that needs no state. The only
-    /// shard of a node is never released.
+    /// Releases the mutex that this thread holds. The only shard of a node is never released.
     #[inline]
-    pub fn let_go(&self) {
+    pub(super) fn release(&self) {
         if let Some(shard) = self.held.get().filter(|_| self.shared.guarded.len() > 1) {
-            self.release(shard);
+            self.unlock(shard);
         }
     }
 
-    fn release(&self, shard: ShardId) {
-        let Guarded { mutex, core, log, links, unsynced, blocked, .. } = &self.shared.guarded[shard.index()];
-        // Each of these borrows panics if another one is left.
-        assert!(!core.borrow_mut().is_collecting(), "a transaction without locks keeps its shard to itself");
-        drop((log.borrow_mut(), links.borrow_mut(), unsynced.borrow_mut(), blocked.borrow_mut()));
+    fn unlock(&self, shard: ShardId) {
+        self.assert_unused();
         point();
         self.held.set(None);
         // SAFETY: `held` named the shard, so this thread has locked its mutex.
-        unsafe { mutex.unlock() };
+        unsafe { self.shared.guarded[shard.index()].mutex.unlock() };
         self.posted(shard).released.raise();
+    }
+
+    /// Panics unless the mutex that this thread holds is merely cached.
+    #[inline]
+    pub(super) fn assert_unused(&self) {
+        let Some(shard) = self.held.get() else { return };
+        let state =
+            self.shared.guarded[shard.index()].state.try_borrow_mut().expect("the shard's guard is alive");
+        assert!(!self.is_kept.get(), "the shard is kept");
+        assert!(!state.core.is_collecting(), "a transaction has left its changes in the shard");
     }
 
     #[inline]
@@ -287,25 +274,13 @@ impl States {
     pub(super) fn posted(&self, shard: ShardId) -> &Posted {
         &self.shared.posted[shard.index()]
     }
-
-    /// Lets other threads see how many of the shard's iterations are durable.
-    pub(super) fn post_durable(&self, shard: ShardId) {
-        let iterations = self.of(shard).turn.durable_iterations();
-        self.posted(shard).durable_iterations.store(iterations, Ordering::Release);
-    }
-
-    /// What [`Self::post_durable`] has stored.
-    #[inline]
-    pub(super) fn durable_iterations(&self, shard: ShardId) -> u64 {
-        self.posted(shard).durable_iterations.load(Ordering::Acquire)
-    }
 }
 
 impl Drop for States {
     fn drop(&mut self) {
         // After a panic the state may be half changed, so no other thread gets it.
         if !std::thread::panicking() {
-            self.let_go();
+            self.release();
         }
     }
 }
@@ -318,41 +293,55 @@ mod tests {
 
     const SHARDS: [ShardId; 2] = [ShardId(0), ShardId(1)];
 
-    /// Whether the thread of the second shard gets each shard's state now.
+    /// Whether another thread gets each shard's state now.
     fn are_free(cores: &Cores) -> [bool; 2] {
         let cores = cores.clone();
         let visit = move || {
-            let states = cores.for_thread_of(SHARDS[1]);
+            let states = cores.for_this_thread();
             SHARDS.map(|shard| states.try_take(shard, Duration::ZERO))
         };
         std::thread::spawn(visit).join().unwrap()
     }
 
+    fn two_shards() -> Cores {
+        Cores::new([lone_shard(), lone_shard()])
+    }
+
     #[test]
-    fn a_thread_holds_one_state_until_it_lets_go_or_needs_another() {
-        let cores = Cores::new([lone_shard(), lone_shard()]);
-        let states = cores.clone().for_thread_of(SHARDS[0]);
-        drop(states.borrow());
+    fn a_thread_holds_one_mutex_until_it_releases_it_or_needs_another() {
+        let cores = two_shards();
+        let states = cores.clone().for_this_thread();
+        drop(states.lock(SHARDS[0]));
         assert_eq!(are_free(&cores), [false, true]);
-        drop(states.of(SHARDS[1]));
+        drop(states.lock(SHARDS[1]));
         assert_eq!(are_free(&cores), [true, false]);
-        states.let_go();
+        states.release();
         assert_eq!(are_free(&cores), [true, true]);
     }
 
     #[test]
-    fn the_only_shard_of_a_node_is_never_let_go() {
-        let states = Cores::new([lone_shard()]).for_thread_of(SHARDS[0]);
-        drop(states.borrow());
-        states.let_go();
-        assert!(states.is_taken(SHARDS[0]));
+    fn the_only_shard_of_a_node_is_never_released() {
+        let cores = Cores::new([lone_shard()]);
+        let states = cores.clone().for_this_thread();
+        drop(states.lock(SHARDS[0]));
+        states.release();
+        assert!(!cores.for_this_thread().take_if_free(SHARDS[0]));
     }
 
     #[test]
-    #[should_panic(expected = "already")]
-    fn a_state_is_not_released_while_it_is_borrowed() {
-        let states = Cores::new([lone_shard(), lone_shard()]).for_thread_of(SHARDS[0]);
-        let _own = states.borrow();
-        drop(states.of(SHARDS[1]));
+    #[should_panic(expected = "guard is alive")]
+    fn two_shards_are_not_held_at_once() {
+        let states = two_shards().for_this_thread();
+        let _own = states.lock(SHARDS[0]);
+        drop(states.lock(SHARDS[1]));
+    }
+
+    #[test]
+    #[should_panic(expected = "is kept")]
+    fn a_kept_shard_is_not_left_for_another() {
+        let states = two_shards().for_this_thread();
+        drop(states.lock(SHARDS[0]));
+        states.set_kept(true);
+        drop(states.lock(SHARDS[1]));
     }
 }

@@ -11,7 +11,7 @@ use futures::FutureExt as _;
 use futures::channel::oneshot;
 use futures::future::{Either, LocalBoxFuture};
 
-use super::{Message, ShardHandle};
+use super::{Message, ShardGuard, ShardHandle};
 
 /// A piece of work for a shard's thread.
 pub type Work = Box<dyn FnOnce(&Rc<ShardHandle>) + Send>;
@@ -39,7 +39,7 @@ pub(crate) struct Frozen {
 impl Drop for Frozen {
     fn drop(&mut self) {
         for shard in self.shards {
-            self.handle.core.posted(shard).freezes.fetch_sub(1, Ordering::SeqCst);
+            self.handle.states.posted(shard).freezes.fetch_sub(1, Ordering::SeqCst);
             // This also wakes the mailbox loop for the messages that it has deferred.
             let thaw =
                 |handle: &Rc<ShardHandle>| handle.frozen_tasks.take().into_iter().for_each(Waker::wake);
@@ -53,10 +53,21 @@ pub(super) struct Duty<'a>(&'a ShardHandle);
 
 impl Drop for Duty<'_> {
     fn drop(&mut self) {
-        let posted = self.0.core.posted(self.0.id);
+        let posted = self.0.states.posted(self.0.id);
         posted.is_on_duty.store(false, Ordering::SeqCst);
-        if !self.0.core.holds(self.0.id) {
+        if !self.0.states.holds(self.0.id) {
             posted.released.raise();
+        }
+    }
+}
+
+impl ShardGuard<'_> {
+    /// Whether a script that may freeze the shard can begin. If not, [`ShardHandle::woken`] completes when it can.
+    pub(crate) fn may_freeze(&self) -> bool {
+        let is_off_duty = || !self.posted().is_on_duty.load(Ordering::SeqCst);
+        self.is_own() || is_off_duty() || {
+            self.handle.subscribe(&self.posted().released);
+            is_off_duty()
         }
     }
 }
@@ -86,32 +97,21 @@ impl ShardHandle {
     /// Waits until another thread's script on this shard has ended or has frozen it.
     #[inline]
     pub(super) fn begin_duty(&self) -> Option<Duty<'_>> {
-        (self.shard_count > 1 && self.is_member()).then(|| {
-            let _entered = self.core.borrow();
-            self.core.posted(self.id).is_on_duty.store(true, Ordering::Relaxed);
+        (self.shard_count > 1 && self.is_in_cluster()).then(|| {
+            self.enter_own().posted().is_on_duty.store(true, Ordering::Relaxed);
             Duty(self)
         })
     }
 
-    /// Whether a script that may freeze this shard can begin. The caller has its mutex. If not, [`Self::woken`] completes when it can.
-    pub(crate) fn may_freeze(&self, shard: ShardId) -> bool {
-        let posted = self.core.posted(shard);
-        let is_off_duty = || !posted.is_on_duty.load(Ordering::SeqCst);
-        shard == self.id || is_off_duty() || {
-            self.subscribe(&posted.released);
-            is_off_duty()
-        }
-    }
-
     #[inline]
     pub(super) fn is_frozen(&self) -> bool {
-        self.core.posted(self.id).freezes.load(Ordering::SeqCst) > 0
+        self.states.posted(self.id).freezes.load(Ordering::SeqCst) > 0
     }
 
-    /// Freezes a shard whose mutex the caller has held since [`Self::may_freeze`].
+    /// Freezes this thread's shard, or one that it has [kept](super::KeptShard) since [`ShardGuard::may_freeze`].
     pub(crate) fn freeze(self: &Rc<Self>, shard: ShardId) -> Frozen {
         let shards = [shard, self.id];
-        shards.iter().for_each(|shard| _ = self.core.posted(*shard).freezes.fetch_add(1, Ordering::SeqCst));
+        shards.iter().for_each(|shard| _ = self.states.posted(*shard).freezes.fetch_add(1, Ordering::SeqCst));
         Frozen { handle: self.clone(), shards }
     }
 
@@ -142,7 +142,7 @@ impl ShardHandle {
     ) -> Result<T, Stopped> {
         if shard == self.id {
             let result = make(self.clone()).await;
-            self.end_batch();
+            self.enter_own().end_batch();
             return Ok(result);
         }
         let (done, result) = oneshot::channel();
@@ -150,9 +150,9 @@ impl ShardHandle {
             let (future, after) = (make(handle.clone()), handle.clone());
             handle.start(async move {
                 let result = future.await;
-                after.end_batch();
+                after.enter_own().end_batch();
                 // Waking a task of another thread may have to wait for that thread, which may be waiting for the mutex.
-                after.core.let_go();
+                after.release_mutex();
                 let _ = done.send(result);
             });
         });
@@ -175,7 +175,7 @@ impl ShardHandle {
     pub(crate) fn post(self: &Rc<Self>, shard: ShardId, work: impl FnOnce(&Rc<Self>) + Send + 'static) {
         if shard == self.id {
             work(self);
-            self.end_batch();
+            self.enter_own().end_batch();
         } else {
             self.mailboxes[shard.index()].send(Message::Work(Box::new(work)));
         }

@@ -9,7 +9,7 @@ use carousel_protocol::{NodeId, ShardId, key_slot};
 use carousel_runtime::epoll::Epoll;
 use carousel_runtime::mailbox::{Sender, mailbox};
 use carousel_runtime::{RunOptions, Runtime as _};
-use carousel_settings::Settings;
+use carousel_settings::{CrossSlot, Settings};
 use carousel_shard::testing::{one_of_shards, run};
 use carousel_wal::{Progress, SyncError};
 use futures::channel::oneshot;
@@ -73,7 +73,7 @@ fn where_one_log_has_failed_no_shard_acknowledges_anything() {
     let error = SyncError { path: "log".into(), error: Arc::new(io::Error::other("broken")) };
     shards.mailboxes[1].send(Message::Control(ToShard::Synced(Err(error))));
     let began = Instant::now();
-    while !shards.on(0, |handle| handle.core.borrow().turn.has_lost_log()) {
+    while !shards.on(0, |handle| handle.enter_own().core.turn.has_lost_log()) {
         assert!(began.elapsed() < Duration::from_secs(20), "it never hears of it");
     }
     shards.stop();
@@ -97,11 +97,11 @@ fn while_the_disk_is_at_one_log_for_too_long_all_shards_wait() {
     let mut released = shards.on(0, |handle| {
         let mut keys = (0..).map(|n: u32| n.to_string());
         let key = keys.find(|key| handle.owner(key_slot(key.as_bytes())) == handle.id).unwrap();
-        let mut core = handle.core.borrow_mut();
-        run(&mut core, &format!("SET {key} value"));
-        let wait = core.turn.hold_of_turn();
-        drop(core);
-        handle.end_batch();
+        let mut shard = handle.enter_own();
+        run(&mut shard.core, &format!("SET {key} value"));
+        let wait = shard.core.turn.hold_of_turn();
+        shard.end_batch();
+        drop(shard);
         let (waiter, (done, released)) = (handle.clone(), oneshot::channel());
         current::spawn(async move { drop(done.send(waiter.released(&[(waiter.id, wait)]).await)) });
         released

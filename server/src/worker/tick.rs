@@ -11,21 +11,22 @@ use carousel_wal::Cut;
 
 use super::peer::REVIEW_PAUSE;
 use super::publishing::Publisher;
-use super::{ShardHandle, ToProxy};
+use super::{ShardGuard, ShardHandle, ToProxy};
 use crate::Now;
 
 /// A shorter log reserves no space for removals by itself, so that an idle node with many shards takes little disk.
 const IDLE_LOG_BYTES: u64 = 256 << 10;
 
-impl ShardHandle {
+impl ShardGuard<'_> {
     /// Tells the log how much disk space to leave for the checkpoints of all shards. If they cannot fit anyway, it
     /// leaves half, so that they fit once keys are deleted. If any checkpoint or log lacks space, this log drops a
     /// segment that a restart does not need.
-    pub(super) fn leave_room_for_checkpoints(&self) {
-        let sum = |figure: fn(&ShardMetrics) -> u64| self.node.shards.iter().map(|shard| figure(shard)).sum();
-        let cut = self.core.log().as_mut().and_then(|log| {
+    fn leave_room_for_checkpoints(&mut self) {
+        let node = &self.handle.node;
+        let sum = |figure: fn(&ShardMetrics) -> u64| node.shards.iter().map(|shard| figure(shard)).sum();
+        let cut = self.log.as_mut().and_then(|log| {
             let needed = sum(|shard| shard.checkpoint_needed.get());
-            log.set_leave_free(match self.node.persistence.checkpoints_fit() {
+            log.set_leave_free(match node.persistence.checkpoints_fit() {
                 true => needed,
                 false => sum(|_| limits::LEFT_FREE_BYTES).max(needed / 2),
             });
@@ -38,31 +39,64 @@ impl ShardHandle {
     }
 
     /// Also tells the primaries of a full log, and the control thread of stalled replicas.
-    fn tick_replication(&self, now: Now) {
+    fn tick_replication(&mut self, now: Now) {
+        let ShardHandle { metrics, node, .. } = self.handle;
         // Neither a primary's records nor a script's writes would find the disk full in time.
-        let is_in_use = self.metrics.log_written.get() >= IDLE_LOG_BYTES || self.metrics.log_full.get() > 0;
-        let is_full = is_in_use && self.reserve_log(limits::LOG_REMOVALS_BYTES + 1).is_err();
-        let mut core = self.core.borrow_mut();
-        core.upkeep().report_log_space(is_full);
-        if self.metrics.log_full.get() == 0 && !core.primary.has_full_logs() {
-            self.metrics.script_used_reserve.set(0);
+        let is_in_use = metrics.log_written.get() >= IDLE_LOG_BYTES || metrics.log_full.get() > 0;
+        let is_full = is_in_use && self.log_space().reserve(limits::LOG_REMOVALS_BYTES + 1).is_err();
+        self.core.upkeep().report_log_space(is_full);
+        if metrics.log_full.get() == 0 && !self.core.primary.has_full_logs() {
+            metrics.script_used_reserve.set(0);
         }
-        core.upkeep().tick_replication(now);
-        self.node.health.set_stalled_replicas(self.id, core.primary.stalled_nodes(&core.config));
+        self.core.upkeep().tick_replication(now);
+        node.health.set_stalled_replicas(self.id, self.core.primary.stalled_nodes(&self.core.config));
+    }
+
+    /// Checks the deadlines of the log, the links and the state machine. `excused_ns` of the last tick do not count for transactions.
+    fn tick_deadlines(&mut self, now: Now, excused_ns: u64) {
+        let handle = self.handle;
+        self.leave_room_for_checkpoints();
+        self.compare_logs();
+        self.tick_replication(now);
+        self.core.upkeep().tick_flushes(now);
+        self.core.upkeep().end_idle_slot_reads(now);
+        self.core.upkeep().tick_feed(handle.now());
+        self.core.upkeep().expire_offers();
+        self.core.upkeep().tick_receipts(handle.now());
+        self.core.upkeep().postpone_recoveries(excused_ns);
+        for recovery in self.core.upkeep().tick_transactions(now) {
+            handle.tell_proxy(ToProxy::Recovery(recovery));
+        }
+        self.drop_slow_replica(now, 0);
+        if self.links.to_replicas().any(|(_, link)| link.backlog().longest_sending >= LONG_WRITE_BYTES) {
+            handle.node.liveness.note_long_send();
+        }
+    }
+
+    /// The periodic work that visits every slot.
+    fn tidy(&mut self) {
+        self.core.upkeep().age_index_waits();
+        self.core.tables.drop_empty_tables();
+        if self.is_member() {
+            self.core.upkeep().tidy_memory();
+            self.core.upkeep().adopt_hash_seed();
+        }
     }
 
     /// Whether background expiry and eviction may run. They need log space, and stop while writes are paused.
-    pub(super) fn may_remove(&self, now: Now) -> bool {
-        let log_bytes = self.core.borrow().turn_log_bytes() + limits::EXPIRE_LOG_BYTES;
-        let may = self.reserve_log(log_bytes).is_ok() && self.node.pause.kind(now.unix_ms).is_none();
-        self.core.borrow_mut().log().set_log_full(!may);
+    pub(super) fn may_remove(&mut self, now: Now) -> bool {
+        let log_bytes = self.core.turn_log_bytes() + limits::EXPIRE_LOG_BYTES;
+        let may = self.log_space().reserve(log_bytes).is_ok() && !self.handle.is_paused(now);
+        self.core.log().set_log_full(!may);
         may
     }
+}
 
+impl ShardHandle {
     /// Runs `work`, and reports a latency spike if it reaches `latency-monitor-threshold`.
     pub(super) fn watch_time<T>(&self, event: &'static str, work: impl FnOnce() -> T) -> T {
         // Do not read the clock while the latency monitor is off.
-        let Some(least_ms) = self.timing().spike_ms else { return work() };
+        let Some(least_ms) = self.settings().timing.spike_ms else { return work() };
         let from_ns = self.now().mono_ns;
         let result = work();
         self.node.latency.note_long(event, from_ns, self.now(), least_ms);
@@ -78,9 +112,16 @@ pub(super) async fn remove(
 ) {
     let mut now = handle.now();
     let began_ns = now.mono_ns;
-    while handle.may_remove(now) && now.mono_ns - began_ns < limits::TICK.as_nanos() as u64 {
-        let more = handle.watch_time(event, || step(&mut handle.core.borrow_mut(), now));
-        handle.end_batch();
+    loop {
+        let more = {
+            let mut shard = handle.enter_own();
+            if !shard.may_remove(now) || now.mono_ns - began_ns >= limits::TICK.as_nanos() as u64 {
+                break;
+            }
+            let more = handle.watch_time(event, || step(&mut shard.core, now));
+            shard.end_batch();
+            more
+        };
         current::yield_now().await;
         if !more {
             break;
@@ -98,7 +139,7 @@ pub(super) async fn tick_loop(handle: Rc<ShardHandle>) {
         handle.tick_gathering();
         handle.tick_script_lock();
         handle.set_wall_clock();
-        handle.retry_log();
+        handle.enter_own().retry_log();
         let now = handle.now();
         handle.tick_scheduler();
         handle.tick_move();
@@ -110,50 +151,25 @@ pub(super) async fn tick_loop(handle: Rc<ShardHandle>) {
         remove(&handle, event::EXPIRE_CYCLE, Shard::shorten_histories).await;
         handle.tick_indexes();
         handle.refresh_settings();
-        handle.refresh_memory_rules(handle.id);
+        handle.enter_own().refresh_memory_rules();
         super::memory::evict(&handle).await;
         handle.close_idle_clients(now);
         handle.close_slow_readers(now);
-        handle.leave_room_for_checkpoints();
-        handle.compare_logs();
-        handle.tick_replication(now);
-        handle.core.borrow_mut().upkeep().tick_flushes(now);
-        handle.core.borrow_mut().upkeep().end_idle_slot_reads(now);
-        handle.core.borrow_mut().upkeep().tick_feed(handle.now());
-        handle.core.borrow_mut().upkeep().expire_offers();
-        handle.core.borrow_mut().upkeep().tick_receipts(handle.now());
         let excused_ns = handle.excused_ns(std::mem::replace(&mut ticked, handle.since_now()));
-        handle.core.borrow_mut().upkeep().postpone_recoveries(excused_ns);
-        let recoveries = handle.core.borrow_mut().upkeep().tick_transactions(now);
-        recoveries.into_iter().for_each(|recovery| handle.tell_proxy(ToProxy::Recovery(recovery)));
+        handle.enter_own().tick_deadlines(now, excused_ns);
         if std::mem::replace(&mut map_version, handle.node.map.version()) != map_version {
             handle.tell_proxy(ToProxy::NewMap);
         }
-        handle.drop_slow_replica(handle.id, now, 0);
         handle.tick_lane();
-        if handle
-            .core
-            .links_of(handle.id)
-            .to_replicas()
-            .any(|(_, link)| link.backlog().longest_sending >= LONG_WRITE_BYTES)
-        {
-            handle.node.liveness.note_long_send();
-        }
         handle.metrics.ticks.add(1);
         if now.mono_ns >= reviewed_ns + REVIEW_PAUSE.as_nanos() as u64 {
             reviewed_ns = now.mono_ns;
-            handle.review_links();
+            handle.enter_own().review_links();
             handle.tidy_lane();
         }
         if now.mono_ns >= tidied_ns + limits::KEYS_COUNTED_EVERY.as_nanos() as u64 {
             tidied_ns = now.mono_ns;
-            handle.core.borrow_mut().upkeep().age_index_waits();
-            handle.core.borrow_mut().tables.drop_empty_tables();
-            if handle.is_member() {
-                let mut core = handle.core.borrow_mut();
-                core.upkeep().tidy_memory();
-                core.upkeep().adopt_hash_seed();
-            }
+            handle.enter_own().tidy();
             publisher.begin_period(&handle);
         }
         handle.tick_memory();
@@ -162,8 +178,8 @@ pub(super) async fn tick_loop(handle: Rc<ShardHandle>) {
         handle.commit_waiters.wake_all();
         // A thread that has stalled may have left input or output of this shard.
         if handle.has_other_members() {
-            handle.receive(handle.id, None);
+            handle.enter_own().receive(None);
         }
-        handle.end_batch();
+        handle.enter_own().end_batch();
     }
 }

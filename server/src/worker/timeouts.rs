@@ -43,6 +43,11 @@ impl ShardHandle {
                 && self.waited_ns(parked.get_or_insert_with(begin).since) < self.park_ns_for(refusal)
     }
 
+    /// How long a request is parked after this refusal.
+    fn park_ns_for(&self, refusal: &Refusal) -> u64 {
+        if *refusal == Refusal::Held { self.settings().commit_timeout_ns } else { self.settings().park_ns }
+    }
+
     /// Starts to time a wait.
     #[inline]
     pub(crate) fn since_now(&self) -> Since {
@@ -79,14 +84,14 @@ impl ShardHandle {
         carousel_relay::Time {
             mono_ns,
             counted_ns: mono_ns.saturating_sub(excused_ns),
-            timeout_ns: self.commit_timeout_ns(),
+            timeout_ns: self.settings().commit_timeout_ns,
         }
     }
 
     /// Whether a wait has lasted for `write-timeout`.
     #[inline]
     pub(crate) fn is_overdue(&self, since: Since) -> bool {
-        self.recent_ns() >= since.mono_ns + self.excused_ns(since) + self.commit_timeout_ns()
+        self.recent_ns() >= since.mono_ns + self.excused_ns(since) + self.settings().commit_timeout_ns
     }
 
     /// Completes when a wait that starts now has lasted for this long.

@@ -57,7 +57,7 @@ pub(crate) fn is_quick(spec: &CommandSpec) -> bool {
 impl ShardHandle {
     /// Notes the end of a commit wait.
     pub(crate) fn note_commit_wait(&self, since: Since) {
-        if self.timing().distribution {
+        if self.settings().timing.distribution {
             let waited_ns = clock::now_ns() - since.mono_ns;
             self.metrics.commit_waits.record(waited_ns, 1);
             self.metrics.commit_wait_ns.add(waited_ns);

@@ -250,7 +250,8 @@ impl Host<'_> {
                 if self.is_replicated
                     && self
                         .handle
-                        .core_of(self.context.transaction().home())
+                        .enter(self.context.transaction().home())
+                        .core
                         .config
                         .redirect(slot)
                         .is_some() =>
@@ -372,7 +373,7 @@ impl Host<'_> {
             }
         }
         if !transaction.copies_in_steps(spec, argv) {
-            return transaction.execute((spec, argv), target, out);
+            return transaction.execute(spec, argv, target, out);
         }
         let command = OwnedCommand::of_caller(transaction.caller, spec, argv);
         out.extend(suspender.wait(copy::in_steps(transaction, &command)));

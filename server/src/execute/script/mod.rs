@@ -69,7 +69,7 @@ pub(crate) async fn execute(
         let keyspace = Keyspace::Stored(Transaction::begin(&handle, caller, footprint).await?);
         let (mut context, mut reply) =
             (Context::new(&handle, (caller, &observer), keyspace, restart), Vec::new());
-        (context, command) = run(context, (program, command), slot, &mut reply).await;
+        (context, command) = run(context, program, command, slot, &mut reply).await;
         (slot, restart) = (context.restarts_on, Restart::Never);
         let waits = context.finish();
         if slot.is_none() {
@@ -81,7 +81,8 @@ pub(crate) async fn execute(
 /// Runs a program to its end on an interpreter's own stack, and appends its reply. `slot` is the one that it may use in a cluster.
 pub(super) async fn run(
     mut context: Box<Context>,
-    (program, command): (Program, OwnedCommand),
+    program: Program,
+    command: OwnedCommand,
     slot: Option<SlotId>,
     out: &mut Vec<u8>,
 ) -> (Box<Context>, OwnedCommand) {
@@ -93,11 +94,12 @@ pub(super) async fn run(
         return (context, command);
     };
     interpreter.set_limits(&context.handle, &command);
+    let handle = context.handle.clone();
     let work = move |suspender: Suspender<'_>| {
         let reply = Host::run(&mut context, (&program, command.argv(), slot), &mut interpreter, suspender);
         (context, command, interpreter, reply)
     };
-    let ((context, command, interpreter, reply), stack) = stack.run(work).await;
+    let ((context, command, interpreter, reply), stack) = stack.run(&handle, work).await;
     IDLE.with_borrow_mut(|idle| idle.push((interpreter, stack)));
     if out.capacity() == 0 {
         *out = reply

@@ -31,7 +31,8 @@ impl Transaction {
         self.take_locks();
         let (handle, now, has_begun) = (self.handle.clone(), self.now, self.has_begun);
         let request = self.caller.request(spec, first_slot(spec, argv).unwrap_or(handle.first_slot()), argv);
-        let mut borrower = BORROWER.take().unwrap_or_else(|| Box::new(Borrower::new(&handle.core.borrow())));
+        let mut borrower =
+            BORROWER.take().unwrap_or_else(|| Box::new(Borrower::new(&handle.enter_own().core)));
         let _may_borrow = handle.begin_loans();
         let slots = match self.footprint.is_one_command {
             true => self.footprint.slots.clone(),
@@ -40,7 +41,7 @@ impl Transaction {
         };
         let parts = slots.into_parts();
         let mut loans = Vec::with_capacity(parts.len());
-        // The last shard that was locked comes first, because this thread still holds its mutex.
+        // The last shard that was locked comes first, because its mutex is still cached.
         let lent = parts.into_iter().rev().try_for_each(|(shard, slots)| {
             let loan = self.act(shard, |core| match slots {
                 LockRequest::Slots(slots) => core.transactions().lend(now, request, slots, &mut borrower),
@@ -54,18 +55,16 @@ impl Transaction {
         });
         if lent.is_ok() {
             let reserve_on = |shard: ShardId, bytes: usize| {
-                let bytes = handle.core_of(shard).turn_log_bytes() + argv.parts().0.len() + bytes;
-                if has_begun {
-                    handle.reserve_log_within(shard, bytes)
-                } else {
-                    handle.reserve_log_of(shard, bytes)
-                }
+                let mut shard = handle.enter(shard);
+                let bytes = shard.core.turn_log_bytes() + argv.parts().0.len() + bytes;
+                let log = shard.log_space();
+                if has_begun { log.reserve_within(bytes) } else { log.reserve(bytes) }
             };
             let reserve_log = |bytes| match bytes <= RESULT_BYTES_RESERVED && !has_begun {
                 true => Ok(()),
                 false => loans.iter().try_for_each(|(shard, _)| reserve_on(*shard, bytes)),
             };
-            handle.core.let_go();
+            handle.release_mutex();
             borrower.execute(now, request, out, &reserve_log);
         }
         for (shard, loan) in loans.into_iter().rev() {

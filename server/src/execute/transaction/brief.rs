@@ -1,12 +1,12 @@
 //! Which commands may run under the mutex of another thread's shard. The others borrow their tables.
 
+use carousel_protocol::Database;
 use carousel_protocol::command_table::{CommandId, CommandSpec, Flags, Place};
 use carousel_protocol::resp::Argv;
 use carousel_protocol::resp::number::parse_i64;
-use carousel_protocol::{Database, ShardId};
 
 use crate::plan::is_script;
-use crate::worker::ShardHandle;
+use crate::worker::ShardGuard;
 
 /// A command on keys of at most this size is brief.
 const BRIEF_BYTES: usize = 32 * 1024;
@@ -19,16 +19,14 @@ const BRIEF_ITEMS: usize = 256;
 /// need more of a shard than its tables count as brief too.
 #[inline]
 pub(crate) fn is_brief(
-    handle: &ShardHandle,
-    shard: ShardId,
+    shard: &ShardGuard<'_>,
     database: Database,
     spec: &CommandSpec,
     argv: Argv<'_>,
 ) -> bool {
     let is_small = |index| {
-        let core = handle.core_of(shard);
-        let bytes_max = if handle.serves_all() { BRIEF_BYTES_IF_IDLE } else { BRIEF_BYTES };
-        let (key, tables) = (argv.get(index), &core.tables);
+        let bytes_max = if shard.handle.serves_all() { BRIEF_BYTES_IF_IDLE } else { BRIEF_BYTES };
+        let (key, tables) = (argv.get(index), &shard.core.tables);
         let entry = tables.table(database.slot_of(key), database).get(tables.hasher().hash(key), key);
         entry.is_none_or(|entry| entry.used_bytes() <= bytes_max)
     };

@@ -8,7 +8,7 @@ use carousel_shard::{CommitWait, LockRequest};
 use carousel_wal::transactions::TransactionId;
 
 use super::{State, Transaction};
-use crate::worker::{ShardHandle, Waits, Wakeup, waits_on};
+use crate::worker::{ShardGuard, ShardHandle, Waits, Wakeup, waits_on};
 
 impl Transaction {
     /// Ends the transaction. Returns what its reply waits for.
@@ -17,19 +17,19 @@ impl Transaction {
         let Some(_script_lock) = self.script_lock.take() else { return self.commit() };
         let (handle, waits) = (self.handle.clone(), self.commit());
         // The next script may be another thread's, and need this shard.
-        handle.core.let_go();
+        handle.release_mutex();
         waits
     }
 
     fn commit(mut self) -> Waits {
-        if let State::Inline(shard) = self.state {
-            let Self { handle, footprint, .. } = &self;
-            let slots = (footprint.named_on(shard), footprint.slots.on(shard) == Some(&LockRequest::All));
-            let waits = handle
-                .core_of(shard)
-                .end_inline(self.now, slots, |bytes| handle.reserve_log_of(shard, bytes));
-            handle.leave(shard);
-            return waits_on(shard, waits);
+        if let State::Inline(kept) = &self.state {
+            let is_all = self.footprint.slots.on(kept.id) == Some(&LockRequest::All);
+            let slots = self.footprint.named_on(kept.id);
+            let mut shard = kept.enter();
+            let (core, log) = shard.core_and_log();
+            let waits = core.end_inline(self.now, (slots, is_all), |bytes| log.reserve(bytes));
+            shard.end_batch();
+            return waits_on(kept.id, waits);
         }
         let served = self.serve_ready_keys();
         self.end_record();
@@ -48,17 +48,17 @@ impl Transaction {
 
 fn commit(handle: &Rc<ShardHandle>, id: TransactionId, shards: Vec<ShardId>, has_written: bool) -> Waits {
     // Replicas know nothing of the other shards' logs, so a member must keep its slots until those are written.
-    let keeps_locks = has_written && handle.is_member();
+    let keeps_locks = has_written && handle.is_in_cluster();
     // It needs a number on one shard too: its records may be durable before its `Commit` is.
     let number = (has_written && !keeps_locks).then(|| handle.node.commit_board.begin(shards.len() as u16));
     let (mut waits, mut copies) = (Vec::with_capacity(shards.len()), Vec::new());
     for &shard in shards.iter().rev() {
-        let mut core = handle.core_of(shard);
+        let mut entered = handle.enter(shard);
+        let core = &mut entered.core;
         let wait = core.transactions().commit(id, if has_written { &shards } else { &[] }, number);
         waits.extend((wait != CommitWait::None).then_some((shard, wait)));
         copies.extend(waits_on(shard, core.locks.copies_for(&core.config, &core.slots, id)));
-        drop(core);
-        if keeps_locks { handle.leave(shard) } else { unlock(handle, shard, id) }
+        if keeps_locks { entered.end_batch() } else { unlock(&mut entered, id) }
     }
     if keeps_locks {
         current::spawn(unlock_when_logged(handle.clone(), id, shards, waits.clone()));
@@ -67,10 +67,11 @@ fn commit(handle: &Rc<ShardHandle>, id: TransactionId, shards: Vec<ShardId>, has
     waits
 }
 
-pub(super) fn unlock(handle: &ShardHandle, shard: ShardId, id: TransactionId) {
-    handle.core_of(shard).transactions().unlock(id);
-    handle.serve_blocked(shard);
-    handle.leave(shard);
+/// Releases a transaction's slots on one shard.
+pub(super) fn unlock(shard: &mut ShardGuard<'_>, id: TransactionId) {
+    shard.core.transactions().unlock(id);
+    shard.serve_blocked();
+    shard.end_batch();
 }
 
 /// While a log is full or has failed, the transaction is in doubt.
@@ -78,14 +79,14 @@ async fn unlock_when_logged(handle: Rc<ShardHandle>, id: TransactionId, shards: 
     let mut is_in_doubt = false;
     while handle.released(&logs).await.is_err() {
         for &shard in shards.iter().filter(|_| !is_in_doubt) {
-            handle.core_of(shard).transactions().doubt(id);
-            handle.leave(shard);
+            let mut shard = handle.enter(shard);
+            shard.core.transactions().doubt(id);
+            shard.end_batch();
         }
         is_in_doubt = true;
         handle.woken().await;
     }
     for shard in shards {
-        handle.enter(shard).await;
-        unlock(&handle, shard, id);
+        unlock(&mut handle.enter_when_free(shard).await, id);
     }
 }

@@ -20,7 +20,7 @@ use super::commit::unlock;
 use super::{Record, State, Transaction};
 use crate::Now;
 use crate::execute::footprint::{Footprint, Need, SlotSet};
-use crate::worker::{Parked, ShardHandle};
+use crate::worker::{KeptShard, Parked, ShardGuard, ShardHandle};
 
 /// How long a request lets others overtake it before it claims its slots.
 pub(crate) const OVERTAKEN_NS: u64 = 2_000_000;
@@ -48,9 +48,24 @@ impl From<Refusal> for NotBegun {
     }
 }
 
+impl NotBegun {
+    /// Slots of this shard are locked or claimed.
+    fn blocked_on(shard: &ShardGuard<'_>, holder: Option<TransactionId>) -> Self {
+        shard.await_news();
+        Self { refusal: Refusal::Locked, blocker: holder.map(|holder| (shard.id, holder)) }
+    }
+
+    fn refused_on(shard: &ShardGuard<'_>, refusal: Refusal) -> Self {
+        if refusal.waits() {
+            shard.await_news();
+        }
+        refusal.into()
+    }
+}
+
 /// One attempt to begin.
 struct Attempt<'a> {
-    handle: &'a ShardHandle,
+    handle: &'a Rc<ShardHandle>,
     now: Now,
     /// It gives way to claims from before this time.
     since_ns: u64,
@@ -62,7 +77,7 @@ impl Attempt<'_> {
         if let Some(shard) = footprint.only_shard(self.handle).filter(|_| !footprint.needs_locks) {
             match self.begin_inline(shard, footprint) {
                 Err(NotBegun { refusal: Refusal::NotAlone, .. }) => {}
-                begun => return begun.map(|()| State::Inline(shard)),
+                begun => return begun.map(State::Inline),
             }
         }
         loop {
@@ -73,33 +88,32 @@ impl Attempt<'_> {
             let (later, first) = parts.split_at(parts.partition_point(|(shard, _)| *shard < last));
             let locked = first.iter().chain(later).try_for_each(|(shard, request)| {
                 last = *shard;
-                self.enter(*shard, footprint)?;
-                let mut core = self.handle.core_of(*shard);
-                let id = *id.get_or_insert_with(|| core.new_transaction());
-                if core.locks.claimant_before(self.since_ns, request).is_some() {
-                    return Err(self.blocked_on(*shard, None));
+                let mut shard = self.enter(*shard, footprint)?;
+                let id = *id.get_or_insert_with(|| shard.core.new_transaction());
+                if shard.core.locks.claimant_before(self.since_ns, request).is_some() {
+                    return Err(NotBegun::blocked_on(&shard, None));
                 }
-                match core.transactions().try_lock(id, request, footprint.writes) {
-                    Ok(true) => shards.push(*shard),
+                match shard.core.transactions().try_lock(id, request, footprint.writes) {
+                    Ok(true) => shards.push(shard.id),
                     Ok(false) => {
-                        return Err(self.blocked_on(*shard, core.locks.holder_in(&core.slots, request, id)));
+                        let holder = shard.core.locks.holder_in(&shard.core.slots, request, id);
+                        return Err(NotBegun::blocked_on(&shard, holder));
                     }
-                    Err(refusal) => return Err(self.refused_on(*shard, refusal)),
+                    Err(refusal) => return Err(NotBegun::refused_on(&shard, refusal)),
                 }
-                if footprint.fills && core.blocked.has_blocked_moves() {
-                    destinations.extend(moved_from(&core, request));
+                if footprint.fills && shard.core.blocked.has_blocked_moves() {
+                    destinations.extend(moved_from(&shard.core, request));
                 }
-                drop(core);
-                self.reserve(*shard, footprint).map_err(|refusal| self.refused_on(*shard, refusal))
+                reserve(&mut shard, footprint).map_err(|refusal| NotBegun::refused_on(&shard, refusal))
             });
-            let id = id.unwrap_or_else(|| self.handle.core.borrow_mut().new_transaction());
+            let id = id.unwrap_or_else(|| self.handle.enter_own().core.new_transaction());
             destinations.retain(|slot| !footprint.slots.contains(self.handle.owner(*slot), *slot));
             if locked.is_ok() && destinations.is_empty() {
                 shards.rotate_right(later.len());
                 return Ok(State::Locked { id, shards, has_written: false });
             }
             footprint.obstacle = last;
-            shards.into_iter().rev().for_each(|shard| unlock(self.handle, shard, id));
+            shards.into_iter().rev().for_each(|shard| unlock(&mut self.handle.enter(shard), id));
             match locked {
                 Ok(()) => self.add_destinations(footprint, destinations),
                 Err(failed) if failed.refusal.waits() || !self.drop_refused_destinations(footprint) => {
@@ -110,10 +124,10 @@ impl Attempt<'_> {
         }
     }
 
-    fn begin_inline(&self, shard: ShardId, footprint: &Footprint) -> Result<(), NotBegun> {
+    fn begin_inline(&self, shard: ShardId, footprint: &Footprint) -> Result<KeptShard, NotBegun> {
         let (request, slots) = (footprint.slots.on(shard), footprint.named_on(shard));
-        self.enter(shard, footprint)?;
-        if footprint.has_scripts && !self.handle.may_freeze(shard) {
+        let mut shard = self.enter(shard, footprint)?;
+        if footprint.has_scripts && !shard.may_freeze() {
             return Err(Refusal::Locked.into());
         }
         let admit = |core: &Shard| {
@@ -132,85 +146,63 @@ impl Attempt<'_> {
                 false => Ok(()),
             }
         };
-        let claimant = request.filter(|_| footprint.has_scripts);
-        let claimant = claimant
-            .and_then(|request| self.handle.core_of(shard).locks.claimant_before(self.since_ns, request));
-        if claimant.is_some() {
-            return Err(self.blocked_on(shard, None));
+        let is_claimed = |request| shard.core.locks.claimant_before(self.since_ns, request).is_some();
+        if footprint.has_scripts && request.is_some_and(is_claimed) {
+            return Err(NotBegun::blocked_on(&shard, None));
         }
-        let admitted = admit(&self.handle.core_of(shard));
-        let begun = admitted
-            .and_then(|()| self.reserve(shard, footprint))
-            .and_then(|()| self.handle.core_of(shard).begin_inline(self.now, slots, footprint.writes));
+        let begun = admit(&shard.core)
+            .and_then(|()| reserve(&mut shard, footprint))
+            .and_then(|()| shard.core.begin_inline(self.now, slots, footprint.writes));
+        let Err(refusal) = begun else { return Ok(KeptShard::new(self.handle, shard)) };
         // It may have evicted keys.
-        begun.inspect_err(|_| self.handle.leave(shard)).map_err(|refusal| match (refusal, request) {
+        shard.end_batch();
+        Err(match (refusal, request) {
             (Refusal::Locked, Some(request)) => {
-                let mut core = self.handle.core_of(shard);
-                let asking = core.new_transaction();
-                self.blocked_on(shard, core.locks.holder_in(&core.slots, request, asking))
+                let asking = shard.core.new_transaction();
+                NotBegun::blocked_on(&shard, shard.core.locks.holder_in(&shard.core.slots, request, asking))
             }
-            (refusal, _) => self.refused_on(shard, refusal),
+            (refusal, _) => NotBegun::refused_on(&shard, refusal),
         })
     }
 
-    /// Takes a shard's mutex, and checks what does not depend on locks.
-    fn enter(&self, shard: ShardId, footprint: &Footprint) -> Result<(), NotBegun> {
-        if shard != self.handle.id {
-            self.handle.enter_for(shard, footprint.named_on(shard).first().copied())?;
-        }
+    /// Enters a shard, and checks what does not depend on locks.
+    fn enter(&self, shard: ShardId, footprint: &Footprint) -> Result<ShardGuard<'_>, NotBegun> {
+        let mut shard = self.handle.enter_for(shard, footprint.named_on(shard).first().copied())?;
         // A pause waits only for the transactions that have begun, so it is checked under the mutex.
         if footprint.writes && self.handle.is_paused(self.now) {
             return Err(Refusal::Locked.into());
         }
-        let is_here = |slot: &&SlotId| self.handle.owner(**slot) == shard;
-        for slot in footprint.named.iter().filter(is_here) {
-            let admitted = self.handle.core_of(shard).admit(*slot, footprint.writes);
-            match admitted {
+        for slot in footprint.named.iter().filter(|slot| self.handle.owner(**slot) == shard.id) {
+            match shard.core.admit(*slot, footprint.writes) {
                 Ok(()) | Err(Refusal::Locked) => {}
-                Err(refusal) => return Err(self.refused_on(shard, refusal)),
+                Err(refusal) => return Err(NotBegun::refused_on(&shard, refusal)),
             }
         }
         // Before the locks are taken: releasing them would wake this request, and it would spin until it is admitted.
-        if footprint.need.flushes {
-            let admitted = self.handle.core_of(shard).admit_flush(self.now);
-            if let Some(refusal) = admitted.err().filter(Refusal::waits) {
-                return Err(self.refused_on(shard, refusal));
-            }
+        if footprint.need.flushes
+            && let Some(refusal) = shard.core.admit_flush(self.now).err().filter(Refusal::waits)
+        {
+            return Err(NotBegun::refused_on(&shard, refusal));
         }
-        if footprint.need.grows {
-            let admitted = self.handle.core_of(shard).admit_by_indexes(None);
-            admitted
-                .inspect_err(|_| self.handle.leave(shard))
-                .map_err(|refusal| self.refused_on(shard, refusal))?;
+        if footprint.need.grows
+            && let Err(refusal) = self.admit_growth(&mut shard, footprint)
+        {
+            shard.end_batch();
+            return Err(NotBegun::refused_on(&shard, refusal));
         }
-        // Eviction does not run inside a transaction.
-        if footprint.need.grows && self.handle.may_need_room() {
-            let slots = if footprint.named.is_empty() { footprint.named_on(shard) } else { &[] };
-            slots
-                .iter()
-                .chain(footprint.named.iter().filter(is_here))
-                .try_for_each(|slot| self.handle.core_of(shard).admit_by_replica_logs(*slot))
-                .and_then(|()| self.handle.make_room_on(shard, self.now, slots))
-                .inspect_err(|_| self.handle.leave(shard))
-                .map_err(|refusal| self.refused_on(shard, refusal))?;
-        }
-        Ok(())
+        Ok(shard)
     }
 
-    fn reserve(&self, shard: ShardId, footprint: &Footprint) -> Result<(), Refusal> {
-        if footprint.need.log_bytes == 0 { Ok(()) } else { footprint.need.reserve(self.handle, shard, false) }
-    }
-
-    fn blocked_on(&self, shard: ShardId, blocker: Option<TransactionId>) -> NotBegun {
-        self.handle.await_news_of(shard);
-        NotBegun { refusal: Refusal::Locked, blocker: blocker.map(|blocker| (shard, blocker)) }
-    }
-
-    fn refused_on(&self, shard: ShardId, refusal: Refusal) -> NotBegun {
-        if refusal.waits() {
-            self.handle.await_news_of(shard);
+    /// Evicts now, because eviction does not run inside a transaction.
+    fn admit_growth(&self, shard: &mut ShardGuard<'_>, footprint: &Footprint) -> Result<(), Refusal> {
+        shard.core.admit_by_indexes(None)?;
+        if !self.handle.may_need_room() {
+            return Ok(());
         }
-        refusal.into()
+        let slots = if footprint.named.is_empty() { footprint.named_on(shard.id) } else { &[] };
+        let named = footprint.named.iter().filter(|slot| self.handle.owner(**slot) == shard.id);
+        slots.iter().chain(named).try_for_each(|slot| shard.core.admit_by_replica_logs(*slot))?;
+        shard.make_room(self.now, slots)
     }
 
     #[cold]
@@ -224,18 +216,23 @@ impl Attempt<'_> {
     #[cold]
     fn drop_refused_destinations(&self, footprint: &mut Footprint) -> bool {
         let refusal_of = |slot: &SlotId| {
-            let refusal = self.handle.core_of(self.handle.owner(*slot)).admit(*slot, true).err();
+            let refusal = self.handle.enter(self.handle.owner(*slot)).core.admit(*slot, true).err();
             refusal.filter(|refusal| !refusal.waits()).map(|refusal| (*slot, refusal))
         };
         let Some((slot, refusal)) = footprint.destinations.iter().find_map(refusal_of) else { return false };
         for shard in self.handle.shards() {
-            self.handle.core_of(shard).blocking().fail_moves(&BTreeSet::from([slot]), &refusal);
-            self.handle.leave(shard);
+            let mut shard = self.handle.enter(shard);
+            shard.core.blocking().fail_moves(&BTreeSet::from([slot]), &refusal);
+            shard.end_batch();
         }
         footprint.destinations.retain(|other| *other != slot);
         footprint.slots = SlotSet::of(self.handle, footprint.all_named().filter(|other| *other != slot));
         true
     }
+}
+
+fn reserve(shard: &mut ShardGuard<'_>, footprint: &Footprint) -> Result<(), Refusal> {
+    if footprint.need.log_bytes == 0 { Ok(()) } else { footprint.need.reserve(shard, false) }
 }
 
 /// The slots to which blocked clients will move elements that arrive in these.
@@ -261,8 +258,9 @@ impl Claim {
     fn update(&mut self, attempt: &Attempt<'_>, footprint: &Footprint, blocker: Option<Blocker>) {
         let (handle, now_ns) = (attempt.handle, attempt.now.mono_ns);
         // An attempt fails at its first obstacle, which may be another waiting transaction's attempt or claim.
-        let is_there =
-            |(shard, id): Blocker| !handle.try_enter(shard) || handle.core_of(shard).locks.holds_lock(&id);
+        let is_there = |(shard, id): Blocker| {
+            handle.try_enter(shard).is_none_or(|shard| shard.core.locks.holds_lock(&id))
+        };
         if let Some((_, since_ns)) = self.blocker.filter(|(known, _)| is_there(*known)) {
             if !self.shards.is_empty() && now_ns > since_ns + self.patience_ns {
                 self.withdraw(handle);
@@ -279,7 +277,7 @@ impl Claim {
         {
             self.shards = footprint.slots.parts().iter().map(|(shard, _)| *shard).collect();
             for (shard, request) in footprint.slots.parts() {
-                handle.core_of(*shard).locks.claim(self.id, attempt.since_ns, request);
+                handle.enter(*shard).core.locks.claim(self.id, attempt.since_ns, request);
             }
         }
     }
@@ -289,8 +287,9 @@ impl Claim {
             handle.claim_pace().end_claim(handle.now().mono_ns);
         }
         for shard in self.shards.drain(..) {
-            handle.core_of(shard).transactions().withdraw_claim(self.id);
-            handle.leave(shard);
+            let mut shard = handle.enter(shard);
+            shard.core.transactions().withdraw_claim(self.id);
+            shard.end_batch();
         }
     }
 }
@@ -308,8 +307,8 @@ impl Parking {
 
 impl Transaction {
     fn new(handle: &Rc<ShardHandle>, caller: Caller, now: Now, footprint: Footprint, state: State) -> Self {
-        let record = match state {
-            State::Inline(shard) => Some(Record::new(&handle.core_of(shard), &footprint)),
+        let record = match &state {
+            State::Inline(kept) => Some(Record::new(&kept.enter().core, &footprint)),
             State::Locked { .. } => None,
         };
         let handle = handle.clone();
@@ -387,7 +386,7 @@ impl Transaction {
             }
             attempt.since_ns = attempt.since_ns.min(attempt.now.mono_ns);
             let claim = claim.get_or_insert_with(|| {
-                let id = handle.core.borrow_mut().new_transaction();
+                let id = handle.enter_own().core.new_transaction();
                 Claim { id, shards: Vec::new(), blocker: None, patience_ns: CLAIM_FIRST_NS }
             });
             claim.update(&attempt, &footprint, blocker);
@@ -416,14 +415,16 @@ impl Transaction {
     pub(crate) fn begin_exec(&mut self) {
         self.has_begun = true;
         if self.handle.has_other_members() && self.record.is_none() {
-            self.record = Some(Record::new(&self.handle.core.borrow(), &self.footprint));
+            self.record = Some(Record::new(&self.handle.enter_own().core, &self.footprint));
         }
     }
 
     /// Turns an inline transaction into one with locks. Nobody else has had the shard, so its slots are free.
     pub(super) fn take_locks(&mut self) {
-        let State::Inline(shard) = self.state else { return };
-        let mut core = self.handle.core_of(shard);
+        let State::Inline(kept) = &self.state else { return };
+        let shard = kept.id;
+        let mut entered = kept.enter();
+        let core = &mut entered.core;
         let id = core.new_transaction();
         if self
             .footprint
@@ -441,9 +442,9 @@ impl Transaction {
         let may_keep_back = shard == self.handle.id || self.frozen.is_some();
         self.record = self.record.filter(|_| self.handle.has_other_members() && may_keep_back);
         let has_written = self.record.is_none() && core.transactions().record_collected(id);
-        drop(core);
-        self.state = State::Locked { id, shards, has_written };
-        // This sets the collected changes aside, and notes the ready keys.
+        drop(entered);
+        // The shard stays kept until `act` has set the collected changes aside, and has found the ready keys.
+        let _kept = std::mem::replace(&mut self.state, State::Locked { id, shards, has_written });
         self.act(shard, |_| ());
     }
 
@@ -474,7 +475,8 @@ impl Transaction {
         }
         for (shard, request) in more.parts() {
             if self.inline_shard() == Some(*shard) {
-                let core = self.handle.core_of(*shard);
+                let entered = self.handle.enter(*shard);
+                let core = &entered.core;
                 let admitted = match request {
                     LockRequest::All => core.admit_to_all().and_then(|()| core.admit_all_whole()),
                     LockRequest::Slots(slots) => slots
@@ -509,11 +511,9 @@ impl Transaction {
         let (handle, mut parking) = (self.handle.clone(), Parking::default());
         let mut backoff = handle.backoff();
         loop {
-            if let Some(outcome) = self.extend_or_claim(shard, request, &mut parking) {
-                handle.leave(shard);
+            if let Some(outcome) = self.extend_or_claim(&mut handle.enter(shard), request, &mut parking) {
                 return outcome;
             }
-            handle.await_news_of(shard);
             if !backoff.pause() {
                 self.prepare_to_wait();
                 handle.woken().await;
@@ -524,13 +524,13 @@ impl Transaction {
     /// Returns `None` if it must wait, and has claimed the slots.
     fn extend_or_claim(
         &mut self,
-        shard: ShardId,
+        shard: &mut ShardGuard<'_>,
         request: &LockRequest,
         parking: &mut Parking,
     ) -> Option<Result<(), Refusal>> {
         let handle = &self.handle;
         let State::Locked { id, shards, .. } = &mut self.state else { unreachable!("it has taken locks") };
-        let mut core = handle.core_of(shard);
+        let core = &mut shard.core;
         // A transaction that holds locks must not wait for a claim, because the claimant may wait for those locks.
         let is_first = shards.is_empty();
         let is_claimed = is_first && core.locks.claimant_before(self.now.mono_ns, request).is_some();
@@ -540,8 +540,8 @@ impl Transaction {
             true => Ok(false),
             false => core.transactions().extend_lock(*id, request, self.footprint.writes),
         };
-        if let (true, Err(at)) = (core.locks.holds_lock(id), shards.binary_search(&shard)) {
-            shards.insert(at, shard);
+        if let (true, Err(at)) = (shard.core.locks.holds_lock(id), shards.binary_search(&shard.id)) {
+            shards.insert(at, shard.id);
         }
         let outcome = match extended {
             Ok(true) => Some(Ok(())),
@@ -550,10 +550,12 @@ impl Transaction {
             Err(refusal) => parking.check(handle, refusal).err().map(Err),
         };
         if let Some(outcome) = outcome {
-            core.transactions().withdraw_claim(*id);
+            shard.core.transactions().withdraw_claim(*id);
+            shard.end_batch();
             return Some(outcome);
         }
-        core.locks.claim(*id, if shards.is_empty() { self.now.mono_ns } else { 0 }, request);
+        shard.await_news();
+        shard.core.locks.claim(*id, if shards.is_empty() { self.now.mono_ns } else { 0 }, request);
         None
     }
 
@@ -568,13 +570,13 @@ impl Transaction {
         need.add(&self.handle, spec, argv);
         // A flush on an inline transaction's shard makes its own check.
         need.flushes &= self.inline_shard().is_none();
-        shards.iter().try_for_each(|shard| need.reserve(&self.handle, *shard, self.has_begun))
+        shards.iter().try_for_each(|shard| need.reserve(&mut self.handle.enter(*shard), self.has_begun))
     }
 
     /// After a script that has written: locks the slots to which blocked clients will move its elements. If one cannot be locked,
     /// its clients get the error.
     pub(in crate::execute) async fn extend_to_destinations(&mut self) {
-        let is_awaited = |shard| self.handle.core_of(shard).has_to_serve_with_others();
+        let is_awaited = |shard| self.handle.enter(shard).core.has_to_serve_with_others();
         if self.inline_shard().map_or(self.ready.is_empty(), |shard| !is_awaited(shard)) {
             return;
         }
@@ -583,7 +585,7 @@ impl Transaction {
         while let Some(slot) = next.pop() {
             if seen.insert(slot) && self.extend(SlotSet::of(&self.handle, [slot])).await.is_ok() {
                 next.extend(
-                    self.handle.core_of(self.handle.owner(slot)).blocked.moved_to(&BTreeSet::from([slot])),
+                    self.handle.enter(self.handle.owner(slot)).core.blocked.moved_to(&BTreeSet::from([slot])),
                 );
             }
         }

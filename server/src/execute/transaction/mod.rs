@@ -22,7 +22,7 @@ use carousel_protocol::resp::{Argv, ReplyWriter};
 use carousel_protocol::{ShardId, SlotId, key_slot};
 use carousel_runtime::current;
 use carousel_shard::command::{Caller, OwnedCommand, Scope};
-use carousel_shard::{Consistency, Refusal, Shard};
+use carousel_shard::{Consistency, Refusal, Request, Shard};
 use carousel_wal::transactions::TransactionId;
 
 pub(crate) use self::brief::is_brief;
@@ -32,7 +32,7 @@ use super::observe::note_flush;
 use super::{copy, each_shard, malformed, view};
 use crate::plan::{Target, is_copy, is_write, route_owned};
 use crate::worker::journal::MISCONF_FULL;
-use crate::worker::{Frozen, ScriptLock, ShardHandle};
+use crate::worker::{Frozen, KeptShard, LogSpace, ScriptLock, ShardHandle};
 
 /// Commands that are being executed atomically, and the slots that they hold.
 pub(crate) struct Transaction {
@@ -55,8 +55,9 @@ pub(crate) struct Transaction {
 }
 
 enum State {
-    /// Its owner must neither await anything nor use another shard.
-    Inline(ShardId),
+    /// The shard's mutex isolates it. It [takes locks](Transaction::take_locks) before it waits or uses another shard.
+    Inline(KeptShard),
+    /// Slot locks isolate it. It enters a shard for each step, and holds no mutex in between.
     Locked {
         id: TransactionId,
         /// The shards where it holds locks.
@@ -92,7 +93,7 @@ impl Record {
 impl Transaction {
     /// The shard whose mutex it keeps, if it is inline.
     pub(super) fn inline_shard(&self) -> Option<ShardId> {
-        if let State::Inline(shard) = self.state { Some(shard) } else { None }
+        if let State::Inline(kept) = &self.state { Some(kept.id) } else { None }
     }
 
     /// In a cluster, the shard of its slot.
@@ -100,14 +101,26 @@ impl Transaction {
         self.record.map_or(self.handle.id, |record| record.shard)
     }
 
-    /// Runs `work` on a shard's state for this transaction. An inline transaction has only its own shard.
+    /// Enters a shard, and runs `work` on its state for this transaction. An inline transaction has only its own shard.
     #[inline]
     pub(crate) fn act<T>(&mut self, shard: ShardId, work: impl FnOnce(&mut Shard) -> T) -> T {
-        let (mut core, client) = (self.handle.core_of(shard), self.caller.client);
+        self.act_with_log(shard, |core, _| work(core))
+    }
+
+    /// As [`Self::act`], for work that reserves log space.
+    #[inline]
+    pub(super) fn act_with_log<T>(
+        &mut self,
+        shard: ShardId,
+        work: impl FnOnce(&mut Shard, &LogSpace<'_>) -> T,
+    ) -> T {
+        let mut entered = self.handle.enter(shard);
+        let (core, log) = entered.core_and_log();
+        let client = self.caller.client;
         let pending_bytes = &mut self.pending_bytes;
         let work = |core: &mut Shard| {
             let before = core.turn_log_bytes();
-            let result = work(core);
+            let result = work(core, &log);
             *pending_bytes += core.turn_log_bytes().saturating_sub(before);
             result
         };
@@ -140,7 +153,8 @@ impl Transaction {
     /// Nothing was executed.
     pub(crate) fn execute(
         &mut self,
-        (spec, argv): (&'static CommandSpec, Argv<'_>),
+        spec: &'static CommandSpec,
+        argv: Argv<'_>,
         target: Target,
         out: &mut Vec<u8>,
     ) -> Result<(), Refusal> {
@@ -149,17 +163,18 @@ impl Transaction {
         }
         match target {
             Target::One(shard, scope, slot) if self.caller.database.home().is_some() => {
-                self.execute_on((shard, scope, slot), (spec, argv), out)?;
+                self.execute_on(shard, scope, self.caller.request(spec, slot, argv), out)?;
             }
             Target::One(_, Scope::Slot, _) if malformed::has_no_keys(spec, argv) => {
                 malformed::reply(self.caller, self.now, spec, argv, out);
             }
             Target::One(shard, scope, slot) if self.runs_in_place(shard, spec, argv) => {
-                self.execute_on((shard, scope, slot), (spec, argv), out)?;
+                self.execute_on(shard, scope, self.caller.request(spec, slot, argv), out)?;
             }
             Target::One(..) | Target::Several => self.execute_borrowed(spec, argv, out)?,
             Target::All if self.handle.shard_count == 1 => {
-                self.execute_on((self.handle.id, Scope::Shard, self.handle.first_slot()), (spec, argv), out)?;
+                let request = self.caller.request(spec, self.handle.first_slot(), argv);
+                self.execute_on(self.handle.id, Scope::Shard, request, out)?;
             }
             Target::All => self.execute_on_all(spec, argv, out),
         }
@@ -192,23 +207,23 @@ impl Transaction {
             || self.handle.has_other_members()
             // Their padding is checked against the whole shard's memory, which borrowed tables do not know.
             || !self.footprint.is_one_command && matches!(spec.id, CommandId::SetRange | CommandId::SetBit | CommandId::BitField)
-            || is_brief(&self.handle, shard, self.caller.database, spec, argv)
+            || is_brief(&self.handle.enter(shard), self.caller.database, spec, argv)
     }
 
     fn execute_on(
         &mut self,
-        (shard, scope, slot): (ShardId, Scope, SlotId),
-        (spec, argv): (&'static CommandSpec, Argv<'_>),
+        shard: ShardId,
+        scope: Scope,
+        request: Request<'_>,
         out: &mut Vec<u8>,
     ) -> Result<(), Refusal> {
-        let (handle, record, now) = (self.handle.clone(), self.record, self.now);
-        let reserve_log = |bytes: usize| match record {
-            Some(record) if bytes + record.aside_bytes > record.bytes_max => Err(limits::RECORD_TOO_LONG),
-            _ => handle.reserve_log_within(shard, bytes + record.map_or(0, |record| record.aside_bytes)),
-        };
-        let request = (scope, self.caller.request(spec, slot, argv));
-        self.act(shard, |core| {
-            core.execute_in(now, request, (Consistency::default(), 0), out, reserve_log, drop)
+        let Self { record, now, .. } = *self;
+        self.act_with_log(shard, |core, log| {
+            let reserve_log = |bytes: usize| match record {
+                Some(record) if bytes + record.aside_bytes > record.bytes_max => Err(limits::RECORD_TOO_LONG),
+                _ => log.reserve_within(bytes + record.map_or(0, |record| record.aside_bytes)),
+            };
+            core.execute_in(now, (scope, request), (Consistency::default(), 0), out, reserve_log, drop)
         })
     }
 
@@ -230,7 +245,7 @@ impl Transaction {
         let (spec, argv, view, mut out) = (command.spec, command.argv(), view(&self.handle), Vec::new());
         let target = route_owned(command, self.caller, &view).target(&view);
         (self.caller.database, self.caller.counts_as_use) = (command.database, command.counts_as_use);
-        if let Err(refusal) = self.execute((spec, argv), target.unwrap_or(Target::Several), &mut out) {
+        if let Err(refusal) = self.execute(spec, argv, target.unwrap_or(Target::Several), &mut out) {
             ReplyWriter::new(&mut out, self.caller.version).error(&refusal.into_text_for(self.caller.is_tls));
         }
         out
@@ -241,14 +256,14 @@ impl Transaction {
     pub(super) fn copies_in_steps(&self, spec: &CommandSpec, argv: Argv<'_>) -> bool {
         is_copy(spec, argv) && !self.handle.has_other_members() && self.caller.database.home().is_none() && {
             let (database, key) = (self.caller.database, argv.get(1));
-            copy::takes_steps(&self.handle.core_of(self.handle.owner(key_slot(key))), database, key)
+            copy::takes_steps(&self.handle.enter(self.handle.owner(key_slot(key))).core, database, key)
         }
     }
 
     /// Whether a write that runs in steps names a coordination lock. Its steps would find that out too late.
     pub(super) fn writes_lock(&self, command: &OwnedCommand) -> bool {
         let mut shards = command.slots().into_iter().map(|slot| self.handle.owner(slot));
-        shards.any(|shard| self.handle.core_of(shard).is_write_of_lock(command))
+        shards.any(|shard| self.handle.enter(shard).core.is_write_of_lock(command))
     }
 
     /// Whether a shard of these slots, or without slots this thread's shard, is out of memory.
@@ -259,7 +274,8 @@ impl Transaction {
         slots.chain(own).any(|slot| match (handle.owner(slot), self.inline_shard()) {
             (shard, Some(inline)) if shard != inline => handle.was_out_of_memory(shard),
             (shard, Some(_)) => {
-                let core = handle.core_of(shard);
+                let entered = handle.enter(shard);
+                let core = &entered.core;
                 core.memory.is_out_of_memory() || core.memory.has_full_replica(&core.slots, slot)
             }
             (_, None) => handle.make_room(self.now, [slot]).is_err(),
@@ -293,7 +309,7 @@ impl Transaction {
             return Err(Refusal::of_log(MISCONF_FULL));
         }
         if self.handle.has_other_members() && self.inline_shard().is_none_or(|inline| inline == shard) {
-            self.handle.core_of(shard).admit_by_replica_logs(slot)?;
+            self.handle.enter(shard).core.admit_by_replica_logs(slot)?;
         }
         Ok(())
     }
@@ -325,14 +341,14 @@ impl Transaction {
     /// Records the changes that it has set aside.
     fn end_record(&mut self) {
         if let (Some(record), State::Locked { id, has_written, .. }) = (&mut self.record, &mut self.state) {
-            *has_written |= self.handle.core_of(record.shard).transactions().record_collected(*id);
+            *has_written |= self.handle.enter(record.shard).core.transactions().record_collected(*id);
             record.aside_bytes = 0;
         }
     }
 
     fn leave_shards(&self) {
         if let State::Locked { shards, .. } = &self.state {
-            shards.iter().for_each(|shard| self.handle.leave(*shard));
+            shards.iter().for_each(|shard| self.handle.enter(*shard).end_batch());
         }
     }
 }

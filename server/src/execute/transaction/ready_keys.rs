@@ -27,7 +27,7 @@ impl Transaction {
                 while let Some((waiter, stamp)) =
                     self.act(shard, |core| core.blocking().claim_filled(now, &place))
                 {
-                    let client = self.handle.blocked_client(shard, waiter.connection);
+                    let client = self.handle.enter(shard).blocked_client(waiter.connection);
                     let command = waiter.whole.as_deref().unwrap_or(&waiter.request);
                     // Drop its other keys: they were empty, and the transaction has not locked them.
                     let is_ready = |key: &[u8]| {

@@ -91,7 +91,7 @@ pub fn run(mut settings: Settings, set_log_level: Box<dyn Fn(LogLevel)>) -> anyh
         pid: std::process::id(),
         runtime: selected.kind.name(),
         clients_possible,
-        started: carousel_control::accept::now(),
+        started: carousel_node::clock::now(),
         executable: std::env::current_exe().map(|path| path.display().to_string()).unwrap_or_default(),
     };
     let view = Arc::new(NodeView::new(settings.clone(), MapView::lone(me), shard_count, process_identity));

@@ -52,6 +52,7 @@ use std::task::{Poll, Waker};
 
 use carousel_admin::control_request::{ControlRequest, ToControl};
 use carousel_node::clients::Client;
+use carousel_node::clock::WallClock;
 use carousel_node::metrics::ShardMetrics;
 use carousel_node::{NodeView, ToShard, limits};
 use carousel_protocol::{ShardId, SlotId};
@@ -118,8 +119,8 @@ pub struct ShardHandle {
     pub(crate) dialer: std::cell::OnceCell<carousel_peer::dial::Dialer>,
     /// Set when the thread has started its proxy.
     pub(crate) to_proxy: std::cell::OnceCell<futures::channel::mpsc::UnboundedSender<ToProxy>>,
-    /// Unix time at which the monotonic clock read zero, as of the last tick.
-    unix_ns_at_start: Cell<u64>,
+    /// Read again at each tick.
+    wall_clock: Cell<WallClock>,
     settings: Cell<CachedSettings>,
     node_status: Cell<NodeStatus>,
     is_running: Cell<bool>,
@@ -186,7 +187,7 @@ pub(crate) fn start(context: ShardContext) -> (Rc<ShardHandle>, Mailbox<Message>
         scripts: Default::default(),
         dialer: Default::default(),
         to_proxy: Default::default(),
-        unix_ns_at_start: Cell::new(0),
+        wall_clock: Cell::new(WallClock::read()),
         settings: Cell::default(),
         is_running: Cell::new(true),
         node_status: Cell::new(NodeStatus { is_loading, members: None, map_version: 0 }),
@@ -195,7 +196,6 @@ pub(crate) fn start(context: ShardContext) -> (Rc<ShardHandle>, Mailbox<Message>
     if !is_loading {
         handle.enter_own().phase = Phase::Open;
     }
-    handle.set_wall_clock();
     handle.refresh_settings();
     if handle.shard_count > 1 {
         let worker = Rc::downgrade(&handle);
@@ -222,16 +222,7 @@ impl ShardHandle {
     pub fn now(&self) -> Now {
         let now = clock::now();
         turns::work_at(now);
-        let mono_ns = now.as_nanos() as u64;
-        let unix_us = (self.unix_ns_at_start.get() + mono_ns) / 1000;
-        Now { mono_ns, unix_ms: unix_us / 1000, unix_us_part: (unix_us % 1000) as u16 }
-    }
-
-    /// Reads the wall clock.
-    fn set_wall_clock(&self) {
-        let unix = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
-        let mono_ns = clock::now_ns();
-        self.unix_ns_at_start.set((unix.as_nanos() as u64).saturating_sub(mono_ns));
+        self.wall_clock.get().at(now.as_nanos() as u64)
     }
 
     /// Whether the node is loading its data. Commands that need the data are refused meanwhile.

@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 
+use carousel_node::clock::WallClock;
 use carousel_node::limits;
 use carousel_node::liveness::LONG_WRITE_BYTES;
 use carousel_node::metrics::{ShardMetrics, event};
@@ -138,7 +139,7 @@ pub(super) async fn tick_loop(handle: Rc<ShardHandle>) {
         handle.next_tick().await;
         handle.tick_gathering();
         handle.tick_script_lock();
-        handle.set_wall_clock();
+        handle.wall_clock.set(WallClock::read());
         handle.enter_own().retry_log();
         let now = handle.now();
         handle.tick_scheduler();

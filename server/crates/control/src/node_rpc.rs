@@ -281,7 +281,7 @@ async fn safe_without(view: &NodeView, shards: &[ShardSender], node: NodeId) -> 
     let mut safe = SafeSlots { version: view.map().state.version, slots: 0, bytes: 0 };
     for shard in shards {
         let (slots, bytes) = shard
-            .ask(move |core| core.stats().slots_safe_without(node, crate::listen::accept::now()))
+            .ask(move |core| core.stats().slots_safe_without(node, carousel_node::clock::now()))
             .await
             .ok()?;
         (safe.slots, safe.bytes) = (safe.slots + slots, safe.bytes + bytes);

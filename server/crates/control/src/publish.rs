@@ -205,7 +205,7 @@ fn log_events(view: &NodeView, before: &ClusterState, state: &ClusterState) {
         return;
     }
     let events = events_between(before, state);
-    view.cluster_stats.note_change(before, state, &events, crate::listen::accept::now().unix_ms);
+    view.cluster_stats.note_change(before, state, &events, carousel_node::clock::now().unix_ms);
     for event in events {
         match event {
             ClusterEvent::Notice(line) => tracing::info!("{line}"),

@@ -316,7 +316,7 @@ async fn run_until_stopped(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDi
                 },
                 () = &mut sample => {
                     sample.set(next_tick(SAMPLE_INTERVAL));
-                    view.sample(crate::listen::accept::now());
+                    view.sample(carousel_node::clock::now());
                     log_level.follow(&view);
                     if let Some(bytes_max) = view.settings().clients_bytes_max() {
                         view.clients().evict_above(bytes_max);

@@ -96,12 +96,12 @@ fn check(view: &NodeView, listener: Listener, commands: Commands, headers: &Head
     }
     let client = format!("addr={} lib-name=http", listener.client);
     commands.iter().try_for_each(|command| {
-        view.authorize(credentials, command, (&client, carousel_control::accept::now())).map_err(
-            |error| match error {
+        view.authorize(credentials, command, (&client, carousel_node::clock::now())).map_err(|error| {
+            match error {
                 AccessError::Unauthenticated => Denial::Unauthenticated,
                 AccessError::Forbidden => Denial::Forbidden(command),
-            },
-        )?;
+            }
+        })?;
         match lookup(command[0].as_bytes()) {
             Some(spec) if view.renames.is_changed(spec) => Err(Denial::Disabled(spec.name)),
             _ => Ok(()),

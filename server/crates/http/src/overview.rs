@@ -51,7 +51,7 @@ async fn build(view: &NodeView, control: &WeakUnboundedSender<ToControl>) -> Val
         "version": CAROUSEL_VERSION,
         "me": map.me.to_string(),
         "address": address,
-        "built_unix_ms": carousel_control::accept::now().unix_ms,
+        "built_unix_ms": carousel_node::clock::now().unix_ms,
         "not_ready": view.unready().map(Unfit::summary),
         "status": status,
         "activity": activity,

@@ -6,6 +6,7 @@
 mod budget;
 pub mod checkpoint_request;
 pub mod clients;
+pub mod clock;
 pub mod defrag;
 pub mod health;
 pub mod limits;

@@ -2,12 +2,13 @@
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use carousel_commands::Now;
+// Released versions have it here.
 pub use carousel_node::clients::places::ClientPlace;
 use carousel_node::clients::places::ClientPlaces;
+pub use carousel_node::clock::now;
 use carousel_node::{NodeView, ShardSender, ToShard};
 use carousel_protocol::ShardId;
 use carousel_settings::{DENIED, Settings};
@@ -164,18 +165,6 @@ fn turn_away(mut stream: &std::net::TcpStream, text: &str, view: &NodeView) {
     view.reject_client();
     // The socket's buffer is empty, so this cannot block; whether it arrives is the client's luck.
     let _ = io::Write::write(&mut stream, format!("-{text}\r\n").as_bytes());
-}
-
-/// The time, for what happens on the control thread.
-pub fn now() -> Now {
-    /// What monotonic time counts from.
-    static FIRST: LazyLock<Instant> = LazyLock::new(Instant::now);
-    let unix = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
-    Now {
-        mono_ns: FIRST.elapsed().as_nanos() as u64,
-        unix_ms: unix.as_millis() as u64,
-        unix_us_part: (unix.subsec_micros() % 1000) as u16,
-    }
 }
 
 /// Why a port cannot be opened.

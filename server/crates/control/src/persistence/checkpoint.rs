@@ -19,6 +19,7 @@ use carousel_node::checkpoint_request::{
     CheckpointPlace, CheckpointRequest, Moment, Prepared, Stage, Waiting,
 };
 use carousel_node::clients::HeldWrites;
+use carousel_node::clock::now;
 use carousel_node::metrics::{CheckpointKind, Totals};
 use carousel_node::{NodeView, ShardSender, ToShard};
 use carousel_wal::storage::Storage as _;
@@ -29,7 +30,6 @@ use futures::future::{join, join_all, try_join_all};
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use tokio::sync::mpsc;
 
-use crate::listen::accept::now;
 use crate::persistence::checkpoint_policy::{Growth, Space};
 use crate::persistence::error::CheckpointError;
 

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use carousel_admin::control_request::Follower;
 use carousel_cluster::config::{ClusterState, Feature};
-use carousel_commands::Now;
 use carousel_node::ShardSender;
+use carousel_node::clock::now;
 use carousel_protocol::NodeId;
 use carousel_protocol::admin::is_cluster_wide_setting;
 use carousel_protocol::feed::{Cut, Positions, Sources};
@@ -27,11 +27,6 @@ const PATIENCE_MS: [u64; 7] = [20, 20, 40, 40, 80, 160, 320];
 /// Writers have this many times the length of a failed attempt before the next.
 const PAUSE_FACTOR: u32 = 3;
 const POLL: Duration = Duration::from_millis(1);
-
-/// The time by the shards' clock, which their leases and deadlines use.
-fn now() -> Now {
-    Now { mono_ns: carousel_runtime::clock::now_ns(), ..crate::listen::accept::now() }
-}
 
 /// Takes this node's shards through a round. Returns their encoded positions.
 pub(crate) async fn round_here(

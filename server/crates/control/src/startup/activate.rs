@@ -53,7 +53,7 @@ impl FoundOnDisk {
         };
         for shard in shards.iter().filter(|_| !has_everything) {
             shard.send(ToShard::Run(Box::new(|core| {
-                core.end_sessions_after_loss(crate::listen::accept::now())
+                core.end_sessions_after_loss(carousel_node::clock::now())
             })));
             while shard.ask(|core| core.turn_log_bytes() > 0).await == Ok(true) {
                 tokio::time::sleep(std::time::Duration::from_millis(1)).await;

@@ -26,7 +26,7 @@ pub(crate) async fn load(found: &FoundOnDisk, shards: &[ShardSender], is_lone: b
             run.is_logged || run.is_synced || trusts_stop && run.state == RunState::Stopped
         });
         let seqs = asked.iter().flatten().flat_map(|(seqs, _)| seqs.iter()).collect();
-        history.begin(crate::listen::accept::now().unix_us(), &seqs, !is_saved);
+        history.begin(carousel_node::clock::now().unix_us(), &seqs, !is_saved);
         if let Err(error) =
             starts::write(&path, &postcard::to_stdvec(&history).expect("numbers always encode"))
         {

@@ -44,7 +44,7 @@ pub(super) fn write(out: &mut Exposition, view: &NodeView, totals: &Totals) {
 
 fn server(out: &mut Exposition, view: &NodeView) {
     let (process, settings) = (&view.process, view.settings());
-    let uptime_ms = carousel_control::accept::now().unix_ms.saturating_sub(process.started.unix_ms);
+    let uptime_ms = carousel_node::clock::now().unix_ms.saturating_sub(process.started.unix_ms);
     out.flag("redis_up", "Always 1. A node that is down fails the scrape.", true);
     let labels = [
         ("role", "master"),

@@ -175,8 +175,6 @@ metrics! {
         slot_state_bytes,
         /// Links to replicas that are at their `maxmemory`.
         full_replicas,
-        /// While it uses more memory than it may and has nothing to evict: 1 + the version of the settings that say so. Else 0.
-        out_of_memory,
         /// The last pass of defragmentation that it has finished.
         defrag_pass,
         /// 1 while writes are refused because its log finds no room on the disk.

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use carousel_admin::cluster::request::SlotAction;
 use carousel_cluster::config::{ClusterState, MemberStatus, SlotRange};
+use carousel_node::clock::now;
 use carousel_node::slot_moves::{Migration, MigrationState, Origin};
 use carousel_protocol::resp::{Reply, ReplyWriter};
 use carousel_protocol::{NodeId, ShardId, SlotId};
@@ -16,7 +17,6 @@ use tokio::time::{Instant, interval_at, sleep, timeout};
 
 use super::member;
 use crate::error::{RequestError, Result};
-use crate::listen::accept::now;
 use crate::membership::cluster_tools::error::ToolError;
 use crate::membership::probe::call_within;
 use crate::run::Control;

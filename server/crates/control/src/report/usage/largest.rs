@@ -67,7 +67,7 @@ impl Usage {
         let mut known = largest.found.lock().concat();
         known.sort_by(|a, b| a.key.cmp(&b.key));
         known.dedup_by(|a, b| a.key == b.key);
-        let (known, now_ms) = (Arc::new(known), crate::listen::accept::now().unix_ms);
+        let (known, now_ms) = (Arc::new(known), carousel_node::clock::now().unix_ms);
         let present = self.on_shards(move |core| {
             known.iter().filter_map(|one| measure(core, one, now_ms)).collect::<Vec<_>>()
         });

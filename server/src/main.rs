@@ -88,9 +88,7 @@ fn abort_on_panic() {
             std::process::exit(exit_code(&error).into());
         }
         report(panic);
-        if cfg!(not(debug_assertions)) {
-            std::process::abort();
-        }
+        std::process::abort();
     }));
 }
 

@@ -92,7 +92,7 @@ impl Host for SearchHost<'_> {
     fn has_strays(&self, database: Database) -> bool {
         let shard = self.handle.enter_own();
         let core = &shard.core;
-        core.tables.is_frozen(database) && core.admit_database(database.plain(), false).is_ok()
+        core.tables.modes.is_frozen(database) && core.admit_database(database.plain(), false).is_ok()
     }
 
     fn used_slots(&self, database: Database) -> SlotMask {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use carousel_cluster::config::{ClusterState, DatabaseModes, Feature, SlotRange};
 use carousel_cluster::planted::{Bug, is_planted};
 use carousel_commands::SlotKeys;
+use carousel_commands::keyspace::modes::Modes;
 use carousel_protocol::{Database, Epoch, Incarnation, Seq, SlotId, SlotRun};
 use carousel_wal::record::{RecordHeader, RecordKind, effects_of_checked};
 
@@ -299,7 +300,6 @@ impl Shard {
     /// Follows a change of the modes. Clients that wait in such a database may be waiting in the wrong slot.
     pub(crate) fn adopt_modes(&mut self, modes: &DatabaseModes) {
         let frozen = modes.closed.iter().copied().filter(|number| modes.is_frozen(*number));
-        self.tables.freeze(frozen.clone().filter_map(Database::new).collect());
         self.tables.coordination.revision_floors.clone_from(&modes.revision_floors);
         // A watch would not see the writes to its key in another slot.
         if !is_planted(Bug::WatchPastModeChange) {
@@ -308,11 +308,11 @@ impl Shard {
             });
         }
         self.relocated = Default::default();
-        let mut numbers: Vec<_> = modes.homes.keys().copied().chain(frozen).collect();
+        let mut numbers: Vec<_> = modes.homes.keys().copied().chain(frozen.clone()).collect();
         numbers.sort_unstable();
         numbers.dedup();
-        self.tables
-            .set_modes(numbers.into_iter().filter_map(Database::new).map(|one| modes.route(one)).collect());
+        let listed = numbers.into_iter().filter_map(Database::new).map(|one| modes.route(one));
+        self.tables.modes = Modes::new(listed.collect(), frozen.filter_map(Database::new).collect());
         self.blocked.fail_waiters(&mut self.effects, &mut self.turn, |request| {
             (modes.route(request.database) != request.database)
                 .then_some(Refusal::ModeChange(request.database))

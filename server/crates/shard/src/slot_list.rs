@@ -56,7 +56,7 @@ impl Shard {
         self.config.check_lease(now);
         let by_mode = match command.spec.id {
             CommandId::FlushAll => {
-                self.tables.frozen().first().map_or(Ok(()), |one| Err(Refusal::ModeChange(*one)))
+                self.tables.modes.frozen().first().map_or(Ok(()), |one| Err(Refusal::ModeChange(*one)))
             }
             // It would count the keys that are in two slots twice.
             CommandId::DbSize => self.admit_database(command.database, true),

@@ -31,7 +31,7 @@ fn owned_slots(exec: &Exec<'_>) -> impl Iterator<Item = SlotId> {
 
 /// Those of them that may have keys of the selected database.
 fn slots_of_database(exec: &Exec<'_>) -> Vec<SlotId> {
-    match exec.tables.mode_of(exec.database).and_then(Database::home) {
+    match exec.tables.modes.of(exec.database).and_then(Database::home) {
         Some(home) => Vec::from_iter((exec.owned)(home).then_some(home)),
         None => owned_slots(exec).collect(),
     }
@@ -48,13 +48,13 @@ fn reply_keys(
     let mut keys = ReplyWriter::new(&mut elements, exec.reply.version);
     let mut count = 0;
     // During a change of mode, a key may be in two slots.
-    let has_strays = exec.tables.is_frozen(exec.database);
+    let has_strays = exec.tables.modes.is_frozen(exec.database);
     for slot in slots {
         let table = exec.tables.table(slot, exec.database);
         let mut from = Some(ScanPosition::START);
         while let Some(position) = from.filter(|_| count < count_max) {
             from = table.scan(exec.tables.hasher(), position, count_max - count, &mut |entry| {
-                let is_stray = has_strays && exec.tables.slot_of(exec.database, entry.key()) != slot;
+                let is_stray = has_strays && exec.tables.modes.slot_of(exec.database, entry.key()) != slot;
                 if count < count_max && !is_stray && select(entry) {
                     keys.bulk(entry.key());
                     count += 1;
@@ -102,7 +102,7 @@ pub(super) fn flush(spec: &'static CommandSpec, exec: &mut Exec<'_>, argv: Argv<
     }
     let selected = exec.database;
     let is_flushed = |database| spec.id == CommandId::FlushAll || database == selected;
-    if let Some(&database) = exec.tables.frozen().iter().find(|database| is_flushed(**database)) {
+    if let Some(&database) = exec.tables.modes.frozen().iter().find(|database| is_flushed(**database)) {
         return Err(CommandError::ModeChange(database.get()));
     }
     let slots =

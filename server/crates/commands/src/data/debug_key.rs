@@ -20,7 +20,7 @@ pub(super) fn on_shard(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
 /// `DEBUG DIGEST-VALUE key [key ...]`: the fingerprint of each value, zeros where there is none.
 fn digests(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     let local = exec.tables.local_slots();
-    let is_here = |key| local.has(exec.tables.slot_of(exec.database, key));
+    let is_here = |key| local.has(exec.tables.modes.slot_of(exec.database, key));
     if !argv.iter().skip(2).all(is_here) {
         exec.reply.error("ERR these keys are of several shards: ask for one at a time");
         return Ok(());

@@ -96,7 +96,7 @@ impl Exec<'_> {
 
     /// Where a key is, in the selected database.
     pub(super) fn at(&self, key: &[u8]) -> KeyAt {
-        self.tables.key_at(self.tables.slot_of(self.database, key), self.database, key)
+        self.tables.key_at(self.tables.modes.slot_of(self.database, key), self.database, key)
     }
 
     /// The database that an argument names.
@@ -106,7 +106,7 @@ impl Exec<'_> {
     pub(super) fn database_of(&self, text: &[u8]) -> Result<Database, CommandError> {
         let other = database_of(text, self.database_count)?;
         if other != self.database
-            && [other, self.database].iter().any(|one| self.tables.mode_of(*one).is_some())
+            && [other, self.database].iter().any(|one| self.tables.modes.of(*one).is_some())
         {
             return Err(CommandError::Argument(
                 "keys cannot be moved or copied into or out of an unsharded database",

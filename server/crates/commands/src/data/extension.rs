@@ -29,7 +29,7 @@ pub(super) fn execute(
     }
     let (tables, database, now_ms) = (&*exec.tables, exec.database, exec.now.unix_ms);
     let keys = |key: &[u8]| {
-        let at = tables.key_at(tables.slot_of(database, key), database, key);
+        let at = tables.key_at(tables.modes.slot_of(database, key), database, key);
         match tables.peek(at, key, now_ms).map(|entry| entry.value()) {
             Some(Value::Extension(value)) if value.kind == kind => Held::Value(value.bytes),
             Some(_) => Held::Other,

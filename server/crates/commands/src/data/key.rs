@@ -250,7 +250,7 @@ fn put_in_place_of(
     taken: Taken,
 ) -> Result<bool, CommandError> {
     let at = exec.at(source);
-    let to = exec.tables.key_at(exec.tables.slot_of(database, destination), database, destination);
+    let to = exec.tables.key_at(exec.tables.modes.slot_of(database, destination), database, destination);
     if at.slot != to.slot {
         let is_done = put_under(exec, source, (database, destination), taken)?;
         if is_done {
@@ -280,7 +280,7 @@ fn put_under(
     /// Items of a big collection go in pieces of about so many bytes.
     const PIECE_BYTES: usize = 64 * 1024;
     let at = exec.at(source);
-    let to = exec.tables.key_at(exec.tables.slot_of(database, destination), database, destination);
+    let to = exec.tables.key_at(exec.tables.modes.slot_of(database, destination), database, destination);
     let mut copied = Vec::new();
     let hasher = *exec.tables.hasher();
     let entry = exec.find(at, source).ok_or(CommandError::NoSuchKey)?;

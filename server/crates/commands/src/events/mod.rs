@@ -75,7 +75,7 @@ pub fn execute_with_events(spec: &'static CommandSpec, exec: &mut Exec<'_>, argv
     let mut existing = BTreeSet::new();
     if classes.has(if is_write { Class::New } else { Class::Miss }) {
         for key in spec.key_indices(argv).map(|index| argv.get(index)) {
-            let (slot, tables) = (exec.tables.slot_of(database, key), &*exec.tables);
+            let (slot, tables) = (exec.tables.modes.slot_of(database, key), &*exec.tables);
             if !tables.local_slots().has(slot) {
                 continue;
             }

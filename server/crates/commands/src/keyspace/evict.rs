@@ -136,7 +136,7 @@ impl Weights {
                     Scope::Volatile => table.volatile_len(),
                     Scope::All => table.len(),
                 };
-                if keys > 0 && !tables.is_frozen(database) {
+                if keys > 0 && !tables.modes.is_frozen(database) {
                     // Nearly every item of coordination state stands for a tracked key, which cannot go.
                     let keys = keys.saturating_sub(tables.table(slot, Database::RESERVED).len()).max(1);
                     sum += keys as u64;
@@ -265,7 +265,7 @@ impl Evictor {
             let (table_dice, key_dice) = (tables.roll(), tables.roll());
             let Some((slot, database)) = self.weights.choose(table_dice) else { break };
             match removal(slot).unless_held(tables, slot) {
-                _ if tables.is_frozen(database) => continue,
+                _ if tables.modes.is_frozen(database) => continue,
                 Removal::Now => {}
                 Removal::Later => {
                     found = Evicted::Later;
@@ -328,7 +328,7 @@ impl Evictor {
             };
             let now = tables.worthlessness(&entry, stamp, rules.order);
             let may_go = removal(candidate.slot).unless_held(tables, candidate.slot) == Removal::Now
-                && !tables.is_frozen(candidate.database)
+                && !tables.modes.is_frozen(candidate.database)
                 && (rules.scope == Scope::All || entry.is_volatile())
                 && !tables.is_tracked(candidate.slot, candidate.database, &candidate.key);
             if may_go && now >= candidate.worthlessness {

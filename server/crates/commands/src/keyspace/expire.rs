@@ -219,7 +219,7 @@ struct Visit<'a> {
 impl Visit<'_> {
     /// Goes on to the last slot, and then from the first. Returns whether it has seen all keys that it may remove.
     fn run(&mut self, step: &mut Step<'_>) -> bool {
-        if step.tables.is_frozen(self.database) {
+        if step.tables.modes.is_frozen(self.database) {
             return true;
         }
         let mut is_whole_round = self.cursor.local_index == 0 && self.cursor.position == ScanPosition::START;

@@ -12,6 +12,7 @@ pub(crate) mod expire;
 mod field_expiry;
 mod key_counts;
 pub(crate) mod local_slots;
+pub mod modes;
 pub(crate) mod sampler;
 mod slot_set;
 pub(crate) mod stream_pieces;

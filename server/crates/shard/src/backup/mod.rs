@@ -206,7 +206,7 @@ impl Shard {
             number.ok_or_else(|| Refusal::Answer("ERR value is not an integer or out of range".into()))?;
         self.config.check_lease(now);
         self.admit(slot, writes)?;
-        if !writes && !with_position && !self.tables.frozen().is_empty() {
+        if !writes && !with_position && !self.tables.modes.frozen().is_empty() {
             return Err(Refusal::Answer(KEYS_MOVE.into()));
         }
         let mut reply = ReplyWriter::new(out, version);

@@ -90,7 +90,7 @@ pub(crate) fn new_workspace(
     let (mut copied, mut changes) = (Tables::for_copies(*tables.hasher()), EffectSink::new());
     copied.refuse_extensions(tables.extensions_refusal());
     // `COPY` and `MOVE` refuse these databases. Their homes are left out, because each copy belongs to the slot of its name.
-    copied.set_modes(tables.modes().iter().map(|database| database.plain()).collect());
+    copied.modes = tables.modes.for_copies();
     copied.set_bytes_max(Some(tables.bytes_max()));
     copied.set_dice(tables.roll());
     copied.begin_command(now.unix_ms, true);

@@ -85,7 +85,7 @@ impl Shard {
     /// The database has another mode, or it is being changed and the request writes.
     #[inline]
     pub fn admit_database(&self, database: Database, writes: bool) -> Result<(), Refusal> {
-        if self.tables.has_modes() || database.home().is_some() {
+        if !self.tables.modes.are_all_sharded() || database.home().is_some() {
             admit_by_mode(&self.config, database, writes)
         } else {
             Ok(())

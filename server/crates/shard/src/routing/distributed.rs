@@ -144,7 +144,7 @@ impl Shard {
         // A repeated `Decide` must get its answer, whatever has become of the memory.
         let is_repeat = matches!(action, Action::Decide { id, .. } if record_of(&self.tables, slot, *id).is_none_or(|it| it.decision.is_some()));
         if let Some(work) = action.work().filter(|_| !is_repeat) {
-            if self.tables.has_modes() {
+            if !self.tables.modes.are_all_sharded() {
                 work.databases().try_for_each(|database| self.admit_database(database, true))?;
             }
             if work.refuses_locks && work.commands.iter().any(|command| self.is_write_of_lock(command)) {

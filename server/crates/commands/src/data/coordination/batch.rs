@@ -34,7 +34,7 @@ pub(crate) fn execute_batch(exec: &mut Exec<'_>, argv: Argv<'_>, run: &mut Run<'
 /// Checks that every command may be in a batch, and that all keys are in the first one's slot.
 fn check(exec: &Exec<'_>, batch: &Batch<'_>) -> Outcome {
     batch.commands.iter().try_for_each(|&(spec, argv)| check_command(spec, argv))?;
-    if keys_of(batch).all(|key| exec.tables.slot_of(exec.database, key) == exec.slot) {
+    if keys_of(batch).all(|key| exec.tables.modes.slot_of(exec.database, key) == exec.slot) {
         Ok(())
     } else {
         Err(CommandError::CrossSlot)

@@ -248,7 +248,7 @@ pub fn writes_lock(tables: &Tables, spec: &CommandSpec, database: Database, argv
         return false;
     }
     let is_lock = |database, key: &[u8]| {
-        let slot = tables.slot_of(database, key);
+        let slot = tables.modes.slot_of(database, key);
         tables.local_slots().has(slot)
             && !tables.table(slot, Database::RESERVED).is_empty()
             && Reader { tables, slot, database }.tracked(key).is_some_and(|tracked| tracked.is_lock)

@@ -83,7 +83,7 @@ impl<'t> Lookup<'t> {
             Pattern::Key { before, behind, field } => (before, behind, field),
         };
         let key = [before, element.as_bytes(), behind].concat();
-        let (slot, slots) = (self.tables.slot_of(self.database, &key), self.tables.local_slots());
+        let (slot, slots) = (self.tables.modes.slot_of(self.database, &key), self.tables.local_slots());
         if !slots.has(slot) {
             return Err(CommandError::SortBeyondShard { option });
         }

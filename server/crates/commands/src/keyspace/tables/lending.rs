@@ -29,7 +29,7 @@ impl Tables {
     pub fn imitate(&mut self, owner: &Self) {
         (self.hasher, self.keeps_due, self.bytes_max) = (owner.hasher, owner.keeps_due, owner.bytes_max);
         self.access.imitate(&owner.access);
-        self.frozen.clone_from(&owner.frozen);
+        self.modes.freeze_like(&owner.modes);
         self.observed.prefixes.clone_from(&owner.observed.prefixes);
         self.extensions_refusal.clone_from(&owner.extensions_refusal);
     }

@@ -24,6 +24,7 @@ use super::evict::Order;
 use super::field_expiry::{self, FieldBudget};
 use super::key_counts::{Count, KeyCounts, UsedSlots};
 use super::local_slots::LocalSlots;
+use super::modes::Modes;
 use super::sampler::Sampler;
 use super::slot_set::SlotSet;
 use super::volatile::VolatileSlots;
@@ -64,10 +65,8 @@ pub struct Tables {
     /// Of database 0.
     tables: Vec<Table>,
     others: Databases,
-    /// By number, the databases that are unsharded, with their homes, and those that are about to change.
-    modes: Vec<Database>,
-    /// See [`Self::freeze`].
-    frozen: Vec<Database>,
+    /// Where the keys of each database are.
+    pub modes: Modes,
     pub(super) volatile: VolatileSlots,
     /// The slots that may have an empty table in a further database.
     emptied: SlotSet,
@@ -119,8 +118,7 @@ impl Tables {
             process_number: hasher.hash(b"process"),
             tables,
             others,
-            modes: Vec::new(),
-            frozen: Vec::new(),
+            modes: Modes::default(),
             volatile: VolatileSlots::new(slots.len()),
             emptied: SlotSet::new(slots.len()),
             key_counts: KeyCounts::new(slots.len()),
@@ -429,54 +427,9 @@ impl Tables {
         KeyAt { slot, database: database.plain(), hash: self.hasher.hash(key) }
     }
 
-    /// Takes the databases that are unsharded, with their homes, and those that are about to change. They must ascend by number.
-    pub fn set_modes(&mut self, modes: Vec<Database>) {
-        self.modes = modes;
-    }
-
-    /// The argument of the last [`Self::set_modes`].
-    pub fn modes(&self) -> &[Database] {
-        &self.modes
-    }
-
-    /// Takes the databases whose keys are being moved to the slots of another mode. They must ascend. Their keys are
-    /// not flushed or evicted, and those whose time has passed are only hidden.
-    pub fn freeze(&mut self, databases: Vec<Database>) {
-        self.frozen = databases;
-    }
-
-    /// The argument of the last [`Self::freeze`].
-    pub fn frozen(&self) -> &[Database] {
-        &self.frozen
-    }
-
-    /// See [`Self::freeze`].
-    #[inline]
-    pub fn is_frozen(&self, database: Database) -> bool {
-        self.frozen.binary_search(&database.plain()).is_ok()
-    }
-
     /// Whether a read may change the key, as by removing it when its time has passed.
     fn may_change_on_read(&self, at: KeyAt) -> bool {
-        !self.is_read_only && !self.is_standby(at.slot) && !self.is_frozen(at.database)
-    }
-
-    /// Whether any database is unsharded or about to change.
-    #[inline]
-    pub fn has_modes(&self) -> bool {
-        !self.modes.is_empty()
-    }
-
-    /// The entry of [`Self::set_modes`] for a database.
-    #[inline]
-    pub(crate) fn mode_of(&self, database: Database) -> Option<Database> {
-        self.modes.binary_search_by_key(&database.get(), |mode| mode.get()).ok().map(|at| self.modes[at])
-    }
-
-    /// The slot of a key.
-    #[inline]
-    pub fn slot_of(&self, database: Database, key: &[u8]) -> SlotId {
-        self.mode_of(database).unwrap_or(database).slot_of(key)
+        !self.is_read_only && !self.is_standby(at.slot) && !self.modes.is_frozen(at.database)
     }
 
     /// Loads into the caches what the next look-ups of these keys need, all at once instead of one wait after

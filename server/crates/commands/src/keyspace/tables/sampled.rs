@@ -21,7 +21,7 @@ impl Tables {
         let (weight, roll) = self.sampler.draw();
         let step = spec.key_indices(argv).count().div_ceil(KEYS_PER_REQUEST).max(1);
         for key in spec.key_indices(argv).skip(roll as usize % step).step_by(step).map(|at| argv.get(at)) {
-            let slot = self.slot_of(database, key);
+            let slot = self.modes.slot_of(database, key);
             self.sampler.push(slot, database.plain(), key, weight.saturating_mul(step as u32));
         }
     }

@@ -1,0 +1,59 @@
+//! What a shard's commands must know of the modes of the databases.
+
+use carousel_protocol::{Database, SlotId};
+
+/// The databases that are unsharded, or are changing their mode. All others are sharded.
+#[derive(Clone, Default)]
+pub struct Modes {
+    /// Those databases, each with its home if it has one.
+    listed: Vec<Database>,
+    frozen: Vec<Database>,
+}
+
+impl Modes {
+    /// Both lists ascend by number. The keys of a `frozen` database are being moved to the slots of another mode. They are not
+    /// flushed or evicted, and those whose time has passed are only hidden.
+    pub fn new(listed: Vec<Database>, frozen: Vec<Database>) -> Self {
+        Self { listed, frozen }
+    }
+
+    /// The modes for copies of keys, which are kept in the slots of their names.
+    #[must_use]
+    pub fn for_copies(&self) -> Self {
+        Self::new(self.listed.iter().map(|database| database.plain()).collect(), Vec::new())
+    }
+
+    /// Freezes the same databases as `other`.
+    pub(super) fn freeze_like(&mut self, other: &Self) {
+        self.frozen.clone_from(&other.frozen);
+    }
+
+    /// Whether all databases are sharded, and stay so.
+    #[inline]
+    pub fn are_all_sharded(&self) -> bool {
+        self.listed.is_empty()
+    }
+
+    /// The database with its home, if it is unsharded or changing.
+    #[inline]
+    pub(crate) fn of(&self, database: Database) -> Option<Database> {
+        self.listed.binary_search_by_key(&database.get(), |mode| mode.get()).ok().map(|at| self.listed[at])
+    }
+
+    /// The slot of a key.
+    #[inline]
+    pub fn slot_of(&self, database: Database, key: &[u8]) -> SlotId {
+        self.of(database).unwrap_or(database).slot_of(key)
+    }
+
+    /// The databases whose keys are being moved.
+    pub fn frozen(&self) -> &[Database] {
+        &self.frozen
+    }
+
+    /// Whether the keys of this database are being moved.
+    #[inline]
+    pub fn is_frozen(&self, database: Database) -> bool {
+        self.frozen.binary_search(&database.plain()).is_ok()
+    }
+}

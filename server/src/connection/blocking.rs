@@ -113,7 +113,7 @@ impl Connection {
         loop {
             let again_ns = deadline_ns(self.handle.now(), interval_ms)
                 .filter(|ns| until_ns.is_none_or(|until_ns| *ns < until_ns));
-            let is_relayed = self.session.is_proxy;
+            let is_relayed = self.session.is_proxy();
             let ended = match is_relayed {
                 true => self.block_remote(command, again_ns.or(until_ns), input).await,
                 false => self.block_here(command, again_ns.or(until_ns), wait.take(), input).await,
@@ -141,7 +141,7 @@ impl Connection {
             }
         }
         self.follow_map();
-        self.session.is_proxy && refusal.is_transient()
+        self.session.is_proxy() && refusal.is_transient()
     }
 
     /// Executes a blocking command on keys of this node, unless it already has its `wait`.

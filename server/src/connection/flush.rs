@@ -74,7 +74,7 @@ impl Connection {
     /// Whether it is a flush of all nodes, after which indexes must be dropped.
     pub(super) fn flushes_indexes(&self, spec: &CommandSpec) -> bool {
         let is_whole =
-            self.session.is_proxy || !self.handle.has_other_members() && self.session.only_shard.is_none();
+            self.session.is_proxy() || !self.handle.has_other_members() && self.session.only_shard.is_none();
         is_flush(spec) && is_whole && self.proxy.has_indexes()
     }
 

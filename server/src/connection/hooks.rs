@@ -67,7 +67,7 @@ impl Connection {
         {
             self.follow_map();
         }
-        let is_proxy = self.session.is_proxy;
+        let is_proxy = self.session.is_proxy();
         if is_proxy != self.view.is_proxy && !self.multi.watches().is_empty() {
             // A relayed `EXEC` cannot check a local watch, nor a local one a remote watch.
             self.multi.dirty_flag().set();

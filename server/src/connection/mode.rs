@@ -19,7 +19,7 @@ impl Connection {
         let modes = &map.state.databases;
         self.database = modes.route(self.session.database);
         self.session.set_standalone(node.is_standalone_in(&map));
-        self.lacks_map = self.session.is_proxy
+        self.lacks_map = self.session.is_proxy()
             && !(map.joined() && map.registered)
             && (map.has_left() || node.cluster_stats.started_as_member() != Some(false));
         self.mode_change = modes.is_changing().then(|| map.state.clone());

@@ -42,7 +42,7 @@ impl Connection {
     ) -> Flow {
         let described = match remote {
             Remote::Slot(slot)
-                if self.session.is_on_replica_port
+                if self.session.is_on_replica_port()
                     && let Some(flow) = self.read_at_copy(now, slot, spec, argv) =>
             {
                 return flow;

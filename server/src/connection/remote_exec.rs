@@ -149,7 +149,7 @@ impl Connection {
     fn sort_out(&mut self, commands: Vec<OwnedCommand>) -> Vec<Part> {
         let (caller, handle, mut database) = (self.caller(), &self.handle, self.database);
         // A writable replica port relays a queued write whose slot has moved since. Refusing it would split the transaction.
-        let is_read_only = self.session.is_on_replica_port && handle.node.settings().replica_read_only;
+        let is_read_only = self.session.is_on_replica_port() && handle.node.settings().replica_read_only;
         let part_of = |mut command: OwnedCommand| {
             (command.database, command.counts_as_use) = (database, caller.counts_as_use);
             let (spec, argv, mut reply) = (command.spec, command.argv(), Vec::new());

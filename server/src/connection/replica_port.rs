@@ -32,7 +32,7 @@ pub(super) fn is_write_at_replica(handle: &ShardHandle, spec: &'static CommandSp
 impl Connection {
     /// `redis-cli --cluster del-node` takes this port for another node, and tells it to forget its own. The other nodes do the removal.
     pub(super) fn is_told_to_forget_itself(&self, spec: &CommandSpec, argv: Argv<'_>) -> bool {
-        self.session.is_on_replica_port
+        self.session.is_on_replica_port()
             && spec.id == CommandId::Cluster
             && argv.get(1).eq_ignore_ascii_case(b"FORGET")
             && argv.get(2) == self.handle.node.map().me.to_string().as_bytes()

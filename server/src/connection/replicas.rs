@@ -87,7 +87,10 @@ impl Connection {
     pub(super) fn replicas_to_wait_for(&self, spec: &CommandSpec, argv: Argv<'_>) -> Option<ReplicasWanted> {
         match replicas_wanted(spec, argv, &self.handle.node)? {
             // Older nodes cannot be asked. `WAIT` then reports what the commit has shown, and `WAITAOF` nothing.
-            _ if self.session.is_proxy && self.proxy.routes().has_old_peers && spec.id == CommandId::Wait => {
+            _ if self.session.is_proxy()
+                && self.proxy.routes().has_old_peers
+                && spec.id == CommandId::Wait =>
+            {
                 None
             }
             wanted if self.handle.is_in_cluster() => Some(wanted),
@@ -119,7 +122,7 @@ impl Connection {
             }
         };
         let is_met = async {
-            if !self.session.is_proxy || !handle.is_in_cluster() {
+            if !self.session.is_proxy() || !handle.is_in_cluster() {
                 join(sync_here, count_replicas(handle, slots, wanted, is_aof, &count)).await;
                 return;
             }

@@ -126,15 +126,15 @@ impl Connection {
         {
             return Err(self.rejection(spec, &text));
         }
-        let plan = if self.session.is_on_replica_port {
+        let plan = if self.session.is_on_replica_port() {
             self.plan_at_replica(plan, (spec, slot), argv)?
         } else {
             plan
         };
-        if self.database.home().is_some() && !self.session.is_proxy && uses_database(spec, slot) {
+        if self.database.home().is_some() && !self.session.is_proxy() && uses_database(spec, slot) {
             return self.run_unsharded_on_client_port(spec, argv);
         }
-        if self.handle.is_in_cluster() && !self.session.is_proxy && may_write(spec) {
+        if self.handle.is_in_cluster() && !self.session.is_proxy() && may_write(spec) {
             self.written.note(slot);
         }
         match plan {
@@ -393,7 +393,7 @@ impl Connection {
     #[inline]
     pub(super) fn caller(&self) -> Caller {
         let caller = caller(&self.handle, &self.session);
-        if self.session.is_proxy { Caller { database: self.database, ..caller } } else { caller }
+        if self.session.is_proxy() { Caller { database: self.database, ..caller } } else { caller }
     }
 
     /// A copy of a request that outlives the batch.

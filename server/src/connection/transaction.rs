@@ -28,7 +28,7 @@ impl Connection {
         slot: Option<SlotId>,
         argv: Argv<'_>,
     ) -> Flow {
-        if !self.session.is_proxy && spec.id != CommandId::Unwatch {
+        if !self.session.is_proxy() && spec.id != CommandId::Unwatch {
             slot.and_then(|slot| self.redirection_of(slot)).map_or(Ok(()), Err)?;
             // As in Redis, check memory for any command, because the queue takes memory too. Without keys, check this shard.
             let slots = key_slots(spec, argv).chain(slot.is_none().then(|| self.handle.first_slot()));
@@ -74,7 +74,7 @@ impl Connection {
     }
 
     fn watch(&mut self, now: Now, spec: &'static CommandSpec, argv: Argv<'_>) -> Flow {
-        let slots = if self.session.is_proxy { Vec::new() } else { slots_of(spec, argv) };
+        let slots = if self.session.is_proxy() { Vec::new() } else { slots_of(spec, argv) };
         if !self.handle.may_cross_slots() && slots.iter().any(|slot| *slot != slots[0]) {
             return self.fail(CROSS_SLOT);
         }
@@ -90,13 +90,13 @@ impl Connection {
             Err(text) => return self.fail(text),
         };
         self.session.client.set_watch(&dirty);
-        if self.view.is_loading && !self.session.is_proxy {
+        if self.view.is_loading && !self.session.is_proxy() {
             // The loaded shards will replace these, and the node may turn out not to serve the keys. So EXEC must fail.
             dirty.set();
             return self.reply(|out| out.ok());
         }
         for (n, key) in new.iter().enumerate() {
-            if !self.session.is_proxy
+            if !self.session.is_proxy()
                 && let Some(mut shard) = self.handle.try_enter(self.handle.owner(key.0))
             {
                 self.watch_key(&mut shard, now, key);
@@ -112,7 +112,7 @@ impl Connection {
         let flow = match self.multi.take() {
             Queued::Nothing => return self.fail("ERR EXEC without MULTI"),
             Queued::Broken => self.fail(ABORTED),
-            Queued::Commands(commands) if self.session.is_proxy => self.relay_exec((spec, argv), commands),
+            Queued::Commands(commands) if self.session.is_proxy() => self.relay_exec((spec, argv), commands),
             Queued::Commands(commands) => {
                 match Exec::plan(&self.handle, commands, self.multi.watches(), self.caller(), &self.view) {
                     Some(exec) => self.exec_here(now, exec),
@@ -155,7 +155,7 @@ impl Connection {
 
     /// Watches keys whose shards are busy or on other nodes.
     pub(super) async fn watch_later(&mut self, new: Vec<KeyPlace>) -> Vec<u8> {
-        if !self.session.is_proxy {
+        if !self.session.is_proxy() {
             for key in &new {
                 let mut shard = self.handle.enter_when_free(self.handle.owner(key.0)).await;
                 self.watch_key(&mut shard, self.handle.now(), key);

@@ -89,7 +89,7 @@ impl Connection {
         }
         let writes = may_write(command.spec)
             || matches!(&task, Task::Exec(exec) if exec.commands().any(|one| may_write(one.spec)));
-        if self.session.is_proxy && (writes || matches!(task, Task::RemoteExec(_))) {
+        if self.session.is_proxy() && (writes || matches!(task, Task::RemoteExec(_))) {
             // Only a blocking command is sure to stay with its keys.
             match task {
                 Task::Block(..) => command
@@ -158,7 +158,7 @@ impl Connection {
                 .await
                 {
                     Err(Failure::Refused(refusal))
-                        if self.session.is_on_replica_port && refusal.is_transient() =>
+                        if self.session.is_on_replica_port() && refusal.is_transient() =>
                     {
                         timed(alone(self.read_at_primary(command, slot, input).await))
                     }

@@ -38,8 +38,7 @@ impl ShardHandle {
         let mut session = Session::new(node.clients().register(addr, laddr, self.id, self.now()), &settings);
         session.is_tls = stream.is_encrypted();
         if place.is_on_shard_port {
-            session.only_shard = Some(self.id);
-            session.client.set_on_shard_port();
+            session.set_shard_port(self.id);
         }
         node.log_out(&mut session);
         node.log_in_by_certificate(

@@ -7,6 +7,7 @@ use carousel_commands::Now;
 use carousel_commands::error::subcommand_syntax_error;
 use carousel_commands::subcommand::{help, subcommand, syntax_error};
 use carousel_node::NodeView;
+use carousel_node::clients::Routing;
 use carousel_node::clients::session::{Replies, Session};
 use carousel_node::clients::{Client, PauseKind, Unblock};
 use carousel_protocol::command_table::CommandSpec;
@@ -51,9 +52,11 @@ pub(super) fn client(
         }
         "FORWARD" => match_word(argv.get(2), reply, &["ON", "OFF", "CLUSTER", "ALL"], |reply, word| {
             session.forwards = word != "OFF";
-            session.set_forwards_all(word == "ALL");
-            if word != "ON" {
-                session.set_sees_cluster(word == "CLUSTER");
+            match word {
+                "OFF" => session.choose_routing(Routing::ByCluster),
+                "CLUSTER" => session.choose_routing(Routing::Redirect),
+                "ALL" => session.choose_routing(Routing::Relay),
+                _ => {}
             }
             reply.ok();
         }),

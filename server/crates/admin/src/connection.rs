@@ -4,6 +4,7 @@ use carousel_acl::DEFAULT_USER;
 use carousel_commands::Now;
 use carousel_commands::data::exec::database_of;
 use carousel_commands::subcommand::syntax_error;
+use carousel_node::clients::Routing;
 use carousel_node::clients::session::{Replies, Session};
 use carousel_node::{NodeView, REDIS_VERSION, Role};
 use carousel_protocol::Database;
@@ -27,7 +28,9 @@ pub(super) fn ping(argv: Argv<'_>, session: &Session, reply: &mut ReplyWriter<'_
 
 pub(super) fn select(argv: Argv<'_>, session: &mut Session, node: &NodeView, reply: &mut ReplyWriter<'_>) {
     let is_refused = |database: Database| {
-        !session.is_proxy && !session.forwards && node.map().state.databases.route(database).home().is_some()
+        !session.is_proxy()
+            && !session.forwards
+            && node.map().state.databases.route(database).home().is_some()
     };
     match database_of(argv.get(1), node.settings().databases) {
         Ok(database) if is_refused(database) => {
@@ -45,13 +48,12 @@ pub(super) fn select(argv: Argv<'_>, session: &mut Session, node: &NodeView, rep
 pub(super) fn reset(session: &mut Session, node: &NodeView, reply: &mut ReplyWriter<'_>) {
     session.subscriber = None;
     session.forwards = false;
-    session.set_forwards_all(false);
     session.set_tracking(None);
     session.set_version(Version::Resp2);
     session.set_database(Database::MAIN);
-    session.set_readonly(false);
+    session.client.mode.set_readonly(false);
     (session.write_quorum, session.read_quorum) = (None, None);
-    session.set_sees_cluster(false);
+    session.choose_routing(Routing::ByCluster);
     node.log_out(session);
     session.set_no_touch(false);
     session.client.set_no_evict(false);
@@ -144,7 +146,7 @@ pub(super) fn hello(
 fn describe(session: &Session, node: &NodeView, reply: &mut ReplyWriter<'_>) {
     let mode = if node.is_cluster_for(session) { "cluster" } else { "standalone" };
     // The proxy port has never reported less, and redis-py's client-side cache there depends on that.
-    let version = if session.is_proxy && !session.is_on_replica_port {
+    let version = if session.is_proxy() && !session.is_on_replica_port() {
         REDIS_VERSION
     } else {
         node.settings().redis_version

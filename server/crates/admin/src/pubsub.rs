@@ -87,7 +87,7 @@ fn unsubscribe(kind: Kind, word: &str, argv: Argv<'_>, session: &Session, reply:
 fn ssubscribe(argv: Argv<'_>, session: &mut Session, node: &NodeView, reply: &mut ReplyWriter<'_>) {
     let (map_version, map, slot) = (node.map.version(), node.map(), key_slot(argv.get(1)));
     let is_strict = node.settings().cross_slot == CrossSlot::Strict || map.state.members.len() > 1;
-    if is_strict && !session.is_proxy && argv.iter().skip(2).any(|channel| key_slot(channel) != slot) {
+    if is_strict && !session.is_proxy() && argv.iter().skip(2).any(|channel| key_slot(channel) != slot) {
         return reply.error("CROSSSLOT Keys in request don't hash to the same slot");
     }
     if !map.serves_channels(slot, &session.client) {

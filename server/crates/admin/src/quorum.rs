@@ -33,7 +33,7 @@ pub(super) fn quorum(argv: Argv<'_>, session: &mut Session, node: &NodeView, rep
                 .error(&format!("ERR {name} must be DEFAULT or from 1 to the number of copies ({copies})"));
         }
     }
-    if session.is_proxy && write.is_some() {
+    if session.is_proxy() && write.is_some() {
         return reply.error("ERR CLIENT QUORUM W is not available on the proxy port");
     }
     (session.write_quorum, session.read_quorum) = (write, read);

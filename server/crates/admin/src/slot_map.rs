@@ -125,7 +125,7 @@ impl SlotMapReplies<'_> {
     }
 
     fn is_replica(&self) -> bool {
-        self.session.is_on_replica_port && self.has_map()
+        self.session.is_on_replica_port() && self.has_map()
     }
 
     /// The replica ports that the client can use. One that has failed is left out, because some clients ignore the flags.

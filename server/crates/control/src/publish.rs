@@ -163,7 +163,7 @@ impl Publisher {
     fn follow_modes(&self, state: &ClusterState) -> bool {
         let before = self.view.map();
         let modes = &state.databases;
-        if modes.is_standalone != self.view.is_standalone_in(&before) {
+        if state.cluster_id.is_some() && modes.is_standalone != self.view.clients().is_standalone() {
             self.view.clients().set_standalone(modes.is_standalone);
             let dir = &self.view.settings().dir;
             match modes.is_standalone {

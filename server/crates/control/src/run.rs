@@ -155,7 +155,7 @@ async fn run_until_stopped(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDi
     if dir.was_members() {
         view.clients().use_own_id_range(process);
         let was_standalone = crate::startup::notes::Note::Standalone.read(&view.settings().dir).is_some();
-        view.was_standalone.store(was_standalone, std::sync::atomic::Ordering::Relaxed);
+        view.clients().set_standalone(was_standalone);
     }
     let places = ClientPlaces::new(clients_possible, shards.len());
     let mut entrances = Entrances::open(clients, shards.clone(), view.clone(), places)?;

@@ -49,8 +49,8 @@ impl MapView {
     /// replica serves those that have sent `READONLY`.
     pub fn serves_channels(&self, slot: SlotId, client: &Client) -> bool {
         match self.run_of(slot) {
-            _ if client.is_on_proxy_port() => true,
-            Some(run) => run.primary() == self.me || client.is_readonly() && run.replicas.contains(&self.me),
+            _ if client.is_proxy() => true,
+            Some(run) => run.primary() == self.me || client.mode.is_readonly() && run.replicas.contains(&self.me),
             None => !self.joined() && !self.has_left(),
         }
     }

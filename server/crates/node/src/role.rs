@@ -17,9 +17,9 @@ impl NodeView {
         let (map, is_tls) = (self.map(), session.is_tls);
         let state = &map.state;
         if self.unfit().is_some() {
-            return if session.is_on_replica_port { Role::Replica(None) } else { Role::Unavailable };
+            return if session.is_on_replica_port() { Role::Replica(None) } else { Role::Unavailable };
         }
-        if !session.is_on_replica_port || state.members.len() < 2 {
+        if !session.is_on_replica_port() || state.members.len() < 2 {
             return Role::Master;
         }
         let master = if session.follows_redirections() {
@@ -50,6 +50,6 @@ impl NodeView {
     pub fn is_cluster_for(&self, session: &Session) -> bool {
         let needs_standalone = || session.client.names().lib_name.starts_with("SE.Redis");
         self.is_cluster()
-            && (session.follows_redirections() || session.is_on_replica_port && !needs_standalone())
+            && (session.follows_redirections() || session.is_on_replica_port() && !needs_standalone())
     }
 }

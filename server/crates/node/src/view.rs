@@ -133,8 +133,6 @@ pub struct NodeView {
     hash_seed: AtomicU64,
     /// Its copies may lack acknowledged writes, which their primaries have yet to send.
     pub catches_up: AtomicBool,
-    /// Its cluster was standalone when the previous process stopped.
-    pub was_standalone: AtomicBool,
     /// The process is about to end, and executes no further batch that another node relays.
     pub ignores_relayed: AtomicBool,
     /// Its data directory is a member's. This is known before the data is loaded.
@@ -227,7 +225,6 @@ impl NodeView {
             empty_bytes: AtomicU64::new(0),
             hash_seed: AtomicU64::new(0),
             catches_up: AtomicBool::new(false),
-            was_standalone: AtomicBool::new(false),
             ignores_relayed: AtomicBool::new(false),
             has_members_directory: AtomicBool::new(false),
             health: Health::default(),
@@ -294,7 +291,7 @@ impl NodeView {
     pub fn is_standalone_in(&self, map: &MapView) -> bool {
         match map.state.cluster_id {
             Some(_) => map.state.databases.is_standalone,
-            None => self.was_standalone.load(Ordering::Relaxed),
+            None => self.clients.is_standalone(),
         }
     }
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 use carousel_acl::Account;
 use carousel_admin::control_request::{ControlRequest, SaveRequest};
 use carousel_commands::OUT_OF_MEMORY;
+use carousel_node::clients::Routing;
 use carousel_node::clients::session::Session;
 use carousel_node::scripting::RunGuard;
 use carousel_protocol::command_table::{CommandId, CommandSpec, Flags, lookup};
@@ -101,8 +102,13 @@ impl Host<'_> {
             }
             view.own_slot = handle.first_slot_of(transaction.home());
         }
-        (session.is_proxy, session.only_shard, session.is_tls) =
-            (context.restart == Restart::ByProxy, caller.only_shard, caller.is_tls);
+        session.client.mode.set_routing(if context.restart == Restart::ByProxy {
+            Routing::Relay
+        } else {
+            Routing::Redirect
+        });
+        session.only_shard = caller.only_shard;
+        session.is_tls = caller.is_tls;
         let (is_replicated, limits) = (handle.has_other_members(), handle.node.limits_of(caller.user));
         let mut host = Host {
             handle,
@@ -217,7 +223,7 @@ impl Host<'_> {
         if self.may_restart(Restart::ByProxy) {
             self.context.restarts_on = self.slot;
         }
-        match self.session.is_proxy {
+        match self.session.is_proxy() {
             true if self.context.caller.database.home().is_some() => MIXES_DATABASES,
             true => UNDECLARED,
             false => error,
@@ -239,7 +245,7 @@ impl Host<'_> {
             _ if self.may_restart(Restart::ByProxy) && reads_unnamed_keys(spec, argv) => Err(OTHER_SLOT),
             (Target::One(_, Scope::Shard, _) | Target::All, _) => {
                 // A proxy's client would take this node's keys for all keys.
-                let sees_all = !self.session.is_proxy
+                let sees_all = !self.session.is_proxy()
                     && self.view.shard_count == 1
                     && self.context.transaction().may_use_whole_shard();
                 if sees_all || !self.is_replicated { Ok(()) } else { Err(WHOLE_KEYSPACE) }

@@ -222,7 +222,7 @@ impl Control {
                 // The clients of the proxy and replica ports get no redirection, and should look for another node.
                 let view = self.view.clone();
                 let mut clients = view.clients().all();
-                clients.retain(|client| client.is_on_proxy_port());
+                clients.retain(|client| client.is_proxy());
                 tokio::spawn(async move { dismiss(&view, clients, PATIENCE).await });
                 tracing::warn!("{line}");
             }

@@ -1,6 +1,7 @@
 //! The clients of a node: the registry, sessions, push queues, tracking, pub/sub, monitors and pauses.
 
 mod in_flight;
+mod mode;
 mod monitors;
 mod pause;
 pub mod places;
@@ -13,6 +14,7 @@ mod testing;
 mod tracking;
 
 pub use in_flight::InFlight;
+pub use mode::{Mode, Routing};
 pub use monitors::{MonitorHandle, Monitors};
 pub use pause::{HeldWrites, Pause, PauseKind};
 pub use push::{Activity, start_wakeups};

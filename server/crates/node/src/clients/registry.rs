@@ -19,6 +19,7 @@ use carousel_protocol::{Database, ShardId};
 use carousel_runtime::hang_up::HangUp;
 use futures::task::AtomicWaker;
 
+use super::mode::Mode;
 use super::pubsub::Kind;
 use super::push::PushQueue;
 use super::tracking::TrackingMode;
@@ -93,11 +94,10 @@ pub struct Client {
     last_command: AtomicU32,
     resp3: AtomicBool,
     database: AtomicU16,
-    readonly: AtomicBool,
+    pub mode: Mode,
+    /// See [`ClientRegistry::is_standalone`].
+    is_cluster_standalone: Arc<AtomicBool>,
     is_on_shard_port: AtomicBool,
-    is_on_proxy_port: AtomicBool,
-    /// It counts as a client of the proxy port while the cluster is standalone.
-    follows_mode: AtomicBool,
     no_evict: AtomicBool,
     no_touch: AtomicBool,
     monitors: AtomicBool,
@@ -314,30 +314,18 @@ impl Client {
         self.database.load(Ordering::Relaxed)
     }
 
-    pub fn set_readonly(&self, on: bool) {
-        self.readonly.store(on, Ordering::Relaxed);
-    }
-
     pub fn set_on_shard_port(&self) {
         self.is_on_shard_port.store(true, Ordering::Relaxed);
     }
 
-    pub fn set_on_proxy_port(&self, is_proxy: bool, follows_mode: bool) {
-        self.follows_mode.store(follows_mode, Ordering::Relaxed);
-        self.is_on_proxy_port.store(is_proxy, Ordering::Relaxed);
-    }
-
-    pub fn is_on_proxy_port(&self) -> bool {
-        self.is_on_proxy_port.load(Ordering::Relaxed)
+    /// Whether its requests are relayed, so that it sees the whole cluster as one server.
+    pub fn is_proxy(&self) -> bool {
+        self.mode.relays(self.is_cluster_standalone.load(Ordering::Relaxed))
     }
 
     /// Whether the endpoint that it is connected to covers the keys of `shard`.
     pub fn sees_shard(&self, shard: ShardId) -> bool {
         self.shard == shard || !self.is_on_shard_port.load(Ordering::Relaxed)
-    }
-
-    pub fn is_readonly(&self) -> bool {
-        self.readonly.load(Ordering::Relaxed)
     }
 
     /// Whether it has any subscription. Such a client is of the class `pubsub`.
@@ -537,7 +525,7 @@ impl Client {
             (self.watch.lock().unwrap_or_else(PoisonError::into_inner).is_set(), 'd'),
             (self.is_killed(), 'A'),
             (matches!(self.addr, ClientAddr::Unix(_)), 'U'),
-            (self.is_readonly(), 'r'),
+            (self.mode.is_readonly(), 'r'),
             (self.no_evict.load(Ordering::Relaxed), 'e'),
             (self.no_touch.load(Ordering::Relaxed), 'T'),
         ];
@@ -559,6 +547,7 @@ pub struct ClientRegistry {
     last_id: AtomicU64,
     /// New clients are dismissed at once.
     is_closed: AtomicBool,
+    is_standalone: Arc<AtomicBool>,
     count: AtomicUsize,
     clients: Mutex<BTreeMap<u64, Arc<Client>>>,
 }
@@ -584,10 +573,9 @@ impl ClientRegistry {
             last_command: AtomicU32::new(NO_COMMAND),
             resp3: AtomicBool::new(false),
             database: AtomicU16::new(Database::MAIN.get()),
-            readonly: AtomicBool::new(false),
+            mode: Mode::default(),
+            is_cluster_standalone: self.is_standalone.clone(),
             is_on_shard_port: AtomicBool::new(false),
-            is_on_proxy_port: AtomicBool::new(false),
-            follows_mode: AtomicBool::new(false),
             no_evict: AtomicBool::new(false),
             no_touch: AtomicBool::new(false),
             monitors: AtomicBool::new(false),
@@ -643,16 +631,18 @@ impl ClientRegistry {
         self.last_id.fetch_max((1 + process % (1 << 20)) * IDS_PER_RANGE, Ordering::Relaxed);
     }
 
-    /// Tells the clients of the client port whether the cluster is standalone. Subscribers would not notice by themselves.
+    /// Whether the cluster is standalone. Until the node has a map, whether it was when the node last ran.
+    pub fn is_standalone(&self) -> bool {
+        self.is_standalone.load(Ordering::Relaxed)
+    }
+
     pub fn set_standalone(&self, is_standalone: bool) {
-        for client in self.lock().values().filter(|client| client.follows_mode.load(Ordering::Relaxed)) {
-            client.is_on_proxy_port.store(is_standalone, Ordering::Relaxed);
-        }
+        self.is_standalone.store(is_standalone, Ordering::Relaxed);
     }
 
     /// Disconnects the clients of the proxy and replica ports, so that they look for another node.
     pub fn close_proxy_connections(&self) {
-        self.all().iter().filter(|client| client.is_on_proxy_port()).for_each(|client| client.kill());
+        self.all().iter().filter(|client| client.is_proxy()).for_each(|client| client.kill());
     }
 
     /// Lets no later client run a request. Returns the present ones.
@@ -786,7 +776,7 @@ mod tests {
         let now = Now { mono_ns: 0, unix_ms: 9500, unix_us_part: 0 };
         client.note(Now { mono_ns: 0, unix_ms: 4000, unix_us_part: 0 }, CommandId::Get.into());
         client.names().name = "worker".into();
-        client.set_readonly(true);
+        client.mode.set_readonly(true);
         assert_eq!(
             client.line(now),
             "id=1 addr=10.0.0.1:5000 laddr=127.0.0.1:6379 fd=-1 name=worker age=8 idle=5 flags=r db=0 sub=0 psub=0 ssub=0 \

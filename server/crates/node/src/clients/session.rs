@@ -10,6 +10,7 @@ use carousel_settings::{Settings, SettingsChange};
 use carousel_shard::Consistency;
 use carousel_shard::command::User;
 
+use super::mode::Routing;
 use super::monitors::MonitorHandle;
 use super::pubsub::SubscriberHandle;
 use super::registry::{ClientAddr, ClientHandle};
@@ -57,21 +58,20 @@ pub struct Session {
     pub is_tls: bool,
     /// It came by this shard's own port. Commands on the whole keyspace then cover only that shard.
     pub only_shard: Option<ShardId>,
-    /// Its requests are relayed to other nodes: it came by `proxy-port` or `replica-port`, or the cluster is standalone.
-    pub is_proxy: bool,
-    /// It came by neither of those ports.
-    is_on_client_port: bool,
+    port: Port,
+    /// The kind of the cluster in the map by which its requests are planned.
     is_cluster_standalone: bool,
-    /// `CLIENT FORWARD CLUSTER`: it stays a cluster client in a standalone cluster.
-    sees_cluster: bool,
-    /// `CLIENT FORWARD ALL`: its requests are relayed in a sharded cluster too.
-    forwards_all: bool,
-    /// It has said `READONLY`.
-    is_readonly: bool,
-    /// It came by `replica-port`.
-    pub is_on_replica_port: bool,
     /// The node has no proxy port.
     has_only_cluster_clients: bool,
+}
+
+/// The port by which a connection came.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Port {
+    /// Also the Unix socket and the ports of shards.
+    Client,
+    Proxy,
+    Replica,
 }
 
 /// What each command needs to know of the connection's user.
@@ -102,24 +102,23 @@ pub enum Replies {
 impl Session {
     /// The session of a client that just connected.
     pub fn new(client: ClientHandle, settings: &Settings) -> Self {
-        let is_on_replica_port = matches!(client.laddr, ClientAddr::Tcp(local) if local.port() == settings.replica_port && local.port() != 0);
-        let is_proxy = is_on_replica_port
-            || matches!(client.laddr, ClientAddr::Tcp(local) if settings.is_proxy_port(local.port()));
-        client.set_on_proxy_port(is_proxy, false);
+        let port = match client.laddr {
+            ClientAddr::Tcp(local) if local.port() == settings.replica_port && local.port() != 0 => {
+                Port::Replica
+            }
+            ClientAddr::Tcp(local) if settings.is_proxy_port(local.port()) => Port::Proxy,
+            _ => Port::Client,
+        };
+        client.mode.set_routing(if port == Port::Client { Routing::ByCluster } else { Routing::Relay });
         Self {
             id: client.id,
-            is_proxy,
-            is_on_client_port: !is_proxy,
+            port,
             is_cluster_standalone: false,
-            sees_cluster: false,
-            forwards_all: false,
-            is_on_replica_port,
             has_only_cluster_clients: !settings.has_proxy_port(),
             write_quorum: None,
             read_quorum: None,
             is_tls: false,
             only_shard: None,
-            is_readonly: false,
             client,
             version: Version::Resp2,
             database: Database::MAIN,
@@ -141,29 +140,36 @@ impl Session {
     /// Takes the cluster's mode.
     pub fn set_standalone(&mut self, is_standalone: bool) {
         self.is_cluster_standalone = is_standalone;
-        if self.is_on_client_port {
-            // Relayed writes would wait for fewer copies than a connection with its own W has asked for.
-            let follows_mode = !self.sees_cluster && self.only_shard.is_none() && self.write_quorum.is_none();
-            self.is_proxy = (is_standalone || self.forwards_all) && follows_mode;
-            self.client.set_on_proxy_port(self.is_proxy, follows_mode && !self.forwards_all);
+    }
+
+    /// Makes it a client of this shard's own port.
+    pub fn set_shard_port(&mut self, shard: ShardId) {
+        self.only_shard = Some(shard);
+        self.client.set_on_shard_port();
+        self.client.mode.set_routing(Routing::Redirect);
+    }
+
+    /// Takes the client's choice. Only the client port has one.
+    pub fn choose_routing(&mut self, routing: Routing) {
+        if self.port == Port::Client && self.only_shard.is_none() {
+            self.client.mode.set_routing(routing);
         }
     }
 
-    /// Chooses whether it stays a cluster client in a standalone cluster.
-    pub fn set_sees_cluster(&mut self, sees_cluster: bool) {
-        self.sees_cluster = sees_cluster;
-        self.set_standalone(self.is_cluster_standalone);
+    /// Whether its requests are relayed to other nodes.
+    #[inline]
+    pub fn is_proxy(&self) -> bool {
+        self.client.mode.relays(self.is_cluster_standalone)
     }
 
-    /// Chooses whether the client port of a sharded cluster serves it as the proxy port does.
-    pub fn set_forwards_all(&mut self, forwards_all: bool) {
-        self.forwards_all = forwards_all;
-        self.set_standalone(self.is_cluster_standalone);
+    #[inline]
+    pub fn is_on_replica_port(&self) -> bool {
+        self.port == Port::Replica
     }
 
     /// Whether it sees a standalone cluster as one server, on any port.
     pub fn sees_standalone(&self) -> bool {
-        self.is_proxy && self.is_cluster_standalone
+        self.is_proxy() && self.is_cluster_standalone
     }
 
     /// Gives it a user of `table`, which has this version.
@@ -179,17 +185,21 @@ impl Session {
     pub fn consistency(&self) -> Consistency {
         Consistency {
             write_quorum: self.write_quorum,
-            read_quorum: self.read_quorum.or((self.is_on_replica_port && self.is_readonly).then_some(1)),
+            read_quorum: self
+                .read_quorum
+                .or((self.is_on_replica_port() && self.client.mode.is_readonly()).then_some(1)),
             // A replica sends no invalidations, so a client that caches keys reads at the primary.
-            reads_at_replicas: (self.is_readonly || self.is_on_replica_port) && self.tracking.is_none(),
+            reads_at_replicas: (self.client.mode.is_readonly() || self.is_on_replica_port())
+                && self.tracking.is_none(),
         }
     }
 
     /// Whether it is a cluster client. On the replica port those send `READONLY`, and the clients of a Sentinel do not.
     pub fn follows_redirections(&self) -> bool {
-        !self.is_proxy
-            || self.is_on_replica_port
-                && (self.is_readonly || self.has_only_cluster_clients && !self.is_cluster_standalone)
+        !self.is_proxy()
+            || self.is_on_replica_port()
+                && (self.client.mode.is_readonly()
+                    || self.has_only_cluster_clients && !self.is_cluster_standalone)
     }
 
     /// Whether the connection is in RESP2's subscriber mode, which allows few commands.
@@ -209,11 +219,6 @@ impl Session {
         {
             out.splice(start..start, self.client.take_messages());
         }
-    }
-
-    pub fn set_readonly(&mut self, on: bool) {
-        self.is_readonly = on;
-        self.client.set_readonly(on);
     }
 
     pub fn set_database(&mut self, database: Database) {

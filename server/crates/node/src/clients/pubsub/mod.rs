@@ -166,7 +166,7 @@ impl PubSub {
     ) -> usize {
         let is_for = |client: &&Arc<Client>| match forward {
             Forward::EventOf(shard) => client.sees_shard(shard),
-            Forward::RemoteEvent => client.is_on_proxy_port(),
+            Forward::RemoteEvent => client.is_proxy(),
             _ => true,
         };
         ENCODED.with_borrow_mut(|encoded| {
@@ -219,7 +219,7 @@ impl PubSub {
     }
 
     pub fn has_proxy_subscribers(&self) -> bool {
-        self.state.read().subscribers.values().any(|subscriber| subscriber.client.is_on_proxy_port())
+        self.state.read().subscribers.values().any(|subscriber| subscriber.client.is_proxy())
     }
 
     /// For the next few seconds a node *listens*: it gets all keyspace events and shard messages, for its proxy port.

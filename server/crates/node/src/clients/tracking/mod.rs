@@ -132,7 +132,7 @@ impl ClientTracking {
 
     /// Whether a client of the proxy port tracks keys.
     pub fn has_proxy_clients(&self) -> bool {
-        self.trackers.lock().values().any(|tracker| tracker.client.is_on_proxy_port())
+        self.trackers.lock().values().any(|tracker| tracker.client.is_proxy())
     }
 
     /// Invalidates all keys for this node's clients.

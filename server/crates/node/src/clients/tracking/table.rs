@@ -119,7 +119,7 @@ impl TrackingTable {
         self.change(|state| {
             state.feed.iter_mut().filter(|_| is_here).for_each(|feed| feed.push(slot, key));
             let named = state.prefixes.iter().filter(|(prefix, tracker)| {
-                key.starts_with(prefix) && (is_here || tracker.client.is_on_proxy_port())
+                key.starts_with(prefix) && (is_here || tracker.client.is_proxy())
             });
             named
                 .filter(|(_, tracker)| !tracker.ignores(author))

@@ -9,10 +9,10 @@
 
 use std::net::TcpListener;
 
-use carousel_server::runtime::epoll::Epoll;
-use carousel_server::runtime::uring::Uring;
-use carousel_server::runtime::{Reader, RunOptions, Runtime, Stream, Writer};
-use carousel_server::shard::mailbox::mailbox;
+use carousel_runtime::epoll::Epoll;
+use carousel_runtime::mailbox::mailbox;
+use carousel_runtime::uring::Uring;
+use carousel_runtime::{Reader, RunOptions, Runtime, Stream, Writer};
 
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
@@ -27,7 +27,7 @@ fn main() {
         (Some("uring"), Some(port)) => serve::<Uring>(port),
         (Some("epoll"), Some(port)) => serve::<Epoll>(port),
         #[cfg(feature = "glommio")]
-        (Some("glommio"), Some(port)) => serve::<carousel_server::runtime::glommio::Glommio>(port),
+        (Some("glommio"), Some(port)) => serve::<carousel_runtime::glommio::Glommio>(port),
         _ => eprintln!("usage: floor uring|epoll|glommio PORT (the last with --features glommio)"),
     }
 }

@@ -11,10 +11,10 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::anyhow;
+use carousel_control::refusal::exit_code;
 use carousel_server::log_file::LogFile;
-use carousel_server::refusal::exit_code;
-use carousel_server::settings::{Invocation, Loaded, LogLevel, Settings, help, version};
 use carousel_server::{boot, log_filter, platform};
+use carousel_settings::{Invocation, Loaded, LogLevel, Settings, help, version};
 use carousel_wal::storage::read_fault::report_read_faults;
 use tracing_subscriber::EnvFilter;
 

@@ -3,7 +3,7 @@
 //! The server reads its arguments as Redis does, not with clap. The clap command here only describes them.
 
 use anyhow::{Context, anyhow};
-use carousel_server::settings::{Kind, SettingSpec, TABLE};
+use carousel_settings::{Kind, SettingSpec, TABLE};
 use clap::{Arg, ArgAction, Command, ValueHint};
 use clap_complete::Shell;
 

@@ -1,6 +1,6 @@
 //! Public paths of released versions whose items now live elsewhere or under another name.
 //!
-//! Nothing in the server imports through these paths. A module that still exists re-exports its part of this file.
+//! Nothing in this repository imports through these paths. A module that still exists re-exports its part of this file.
 
 #![allow(missing_docs, reason = "each item is documented where it is defined")]
 

@@ -2,8 +2,8 @@
 
 use std::io::BufReader;
 
-use carousel_server::rdb::file::{FileReader, Record};
-use carousel_server::rdb::{self, LoadError};
+use carousel_store::rdb::file::{FileReader, Record};
+use carousel_store::rdb::{self, LoadError};
 
 pub(super) const WORDS: &[&[u8]] = &[
     b"REDIS0015",

@@ -1,10 +1,10 @@
 //! Everything that arrives on the peer port. Each input goes to all decoders.
 
 use bytes::Bytes;
+use carousel_cluster::config::{ClusterState, ConfigCommand, ConfigReply, MemberSpec, apply};
+use carousel_control::{NodeReply, NodeRequest};
 use carousel_protocol::{Epoch, NodeId, SlotId, SlotRun};
-use carousel_server::config::{ClusterState, ConfigCommand, ConfigReply, MemberSpec, apply};
-use carousel_server::control::{NodeReply, NodeRequest};
-use carousel_server::replication::message::{Frames, MessageError, ToPrimary, ToReplica};
+use carousel_shard::message::{Frames, MessageError, ToPrimary, ToReplica};
 
 pub(super) const WORDS: &[&[u8]] = &[
     b"CRSL\x02\x00",
@@ -27,9 +27,9 @@ const COMMANDS_MAX: usize = 8;
 
 /// The bytes as a connection, as a message of the config group, of a node or of a shard, and as config commands.
 pub fn peer(data: &[u8]) {
-    carousel_server::peer::fuzz::from_dialler(data);
-    carousel_server::peer::fuzz::from_listener(data);
-    carousel_server::raft::fuzz::message(data);
+    carousel_peer::fuzz::from_dialler(data);
+    carousel_peer::fuzz::from_listener(data);
+    carousel_raft::fuzz::message(data);
     node_messages(data);
     link_frames(data, Frames::next_to_replica, ToReplica::encode);
     link_frames(data, Frames::next_to_primary, ToPrimary::encode);

@@ -1,10 +1,10 @@
 //! Records, and the effects in them: whatever decodes can be applied, and is the same when it is encoded again.
 
+use carousel_commands::{Effect, EffectIter, Tables};
 use carousel_protocol::{Epoch, Seq, ShardId, SlotId};
-use carousel_server::command::{Effect, EffectIter, Tables};
-use carousel_server::persist::RecordKind;
-use carousel_server::persist::record::{RecordHeader, append_record, decode_record};
-use carousel_server::store::KeyHasher;
+use carousel_store::KeyHasher;
+use carousel_wal::RecordKind;
+use carousel_wal::record::{RecordHeader, append_record, decode_record};
 
 use super::shard::{content, free_dropped};
 

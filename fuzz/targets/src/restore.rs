@@ -3,7 +3,7 @@
 use carousel_protocol::command_table::lookup;
 use carousel_protocol::resp::Reply;
 use carousel_protocol::{Database, key_slot};
-use carousel_server::rdb;
+use carousel_store::rdb;
 
 use super::shard::{Shard, content};
 
@@ -51,7 +51,7 @@ pub(super) fn restored(shard: &mut Shard, data: &[u8]) -> bool {
     let at = shard.tables.key_at(slot, Database::MAIN, b"k");
     let entry = shard.tables.peek(at, b"k", 0).expect("it is there");
     let parts = entry.value().content();
-    if let carousel_server::store::Value::SortedSet(set) = entry.value() {
+    if let carousel_store::Value::SortedSet(set) = entry.value() {
         let scores: Vec<f64> = set.iter_from(0).map(|(score, _)| score).collect();
         assert!(scores.is_sorted() && scores.iter().all(|score| !score.is_nan()), "{scores:?}");
     }

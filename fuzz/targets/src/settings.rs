@@ -1,6 +1,6 @@
 //! Settings as an operator writes them: used or refused, and written back so that they read the same.
 
-use carousel_server::settings::{Invocation, invoke, quote_word, split_words};
+use carousel_settings::{Invocation, invoke, quote_word, split_words};
 
 pub(super) const WORDS: &[&[u8]] = &[
     b"\nport 7000",
@@ -48,7 +48,7 @@ pub fn settings(data: &[u8]) {
     }
 }
 
-fn check(outcome: Result<Invocation, carousel_server::settings::SettingsError>) {
+fn check(outcome: Result<Invocation, carousel_settings::SettingsError>) {
     match outcome {
         Ok(_) => {}
         Err(error) => assert!(!error.to_string().is_empty(), "an error says what is wrong"),

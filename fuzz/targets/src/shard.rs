@@ -1,11 +1,12 @@
 //! Commands on the tables of one shard, and a copy of them that gets only the effects.
 
+use carousel_commands::Now;
+use carousel_commands::{EffectIter, EffectSink, Exec, LogRoom, Tables, execute};
 use carousel_protocol::command_table::{CommandSpec, Place, lookup};
 use carousel_protocol::resp::{ArgRange, Argv, Reply, ReplyWriter, Version, parse_reply};
 use carousel_protocol::{Database, ShardId, SlotId, key_slot};
-use carousel_server::command::{EffectIter, EffectSink, Exec, LogRoom, Tables, execute};
-use carousel_server::store::{self, KeyHasher, ScanPosition};
-use carousel_server::{Now, limits};
+use carousel_shard::limits;
+use carousel_store::{KeyHasher, ScanPosition};
 
 const NOW: Now = Now { mono_ns: 0, unix_ms: 1_700_000_000_000, unix_us_part: 0 };
 
@@ -84,7 +85,7 @@ impl Shard {
 
 /// Frees what the inputs before this one have dropped: a server frees a little of it each turn, and a fuzzer has no turns.
 pub(super) fn free_dropped() {
-    while store::sweep(usize::MAX) {}
+    while carousel_store::sweep(usize::MAX) {}
 }
 
 /// What a slot holds, in an order that depends on nothing else.

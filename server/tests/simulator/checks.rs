@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use carousel_cluster::config::ClusterState;
 use carousel_protocol::{Database, Epoch, NodeId, Seq, SlotId};
-use carousel_server::config::ClusterState;
-use carousel_server::replication::quorum::effective;
-use carousel_server::shard::Shard;
-use carousel_server::shard::slot::{Change, FollowerState, Role, Serve};
+use carousel_shard::Shard;
+use carousel_shard::replication::quorum::effective;
+use carousel_shard::slot::{Change, FollowerState, Role, Serve};
 use carousel_store::View;
 
 use super::events::{At, Life};

@@ -3,8 +3,8 @@
 use carousel_protocol::command_table::CommandId;
 use carousel_protocol::resp::{Reply, Version, parse_reply};
 use carousel_protocol::{Database, ShardId, SlotId};
-use carousel_server::shard::{Consistency, Hold, HoldState, Refusal};
 use carousel_shard::command::OwnedCommand;
+use carousel_shard::{CommitWait, CommitWaitState, Consistency, Refusal};
 
 use super::events::{At, Event};
 use super::model::{Cell, CellOp, Counter, CounterKind};
@@ -33,7 +33,7 @@ pub struct Waiting {
 
 enum Kept {
     Parked,
-    Held(Hold, Vec<u8>),
+    Held(CommitWait, Vec<u8>),
 }
 
 impl Waiting {
@@ -411,7 +411,7 @@ impl World {
         };
         let is_replica_read = result.is_ok() && seat.core.slot(request.slot).lead().is_none();
         self.checks.counts.replica_reads += u64::from(is_replica_read);
-        if let Ok(Hold::Copies { is_early: true, .. }) = result {
+        if let Ok(CommitWait::Copies { is_early: true, .. }) = result {
             // An early reply promises nothing.
             out = UNKNOWN.to_vec();
         }
@@ -428,11 +428,11 @@ impl World {
         let seat = self.live_seat(at.node, at.seat);
         // Planted: reads do not wait for what they saw.
         let result = match result {
-            Ok(_) if reads && plant == Plant::ReadsAreNotHeld => Ok(Hold::None),
+            Ok(_) if reads && plant == Plant::ReadsAreNotHeld => Ok(CommitWait::None),
             other => other,
         };
         match result {
-            Ok(Hold::None) => self.reply(client, attempt, out),
+            Ok(CommitWait::None) => self.reply(client, attempt, out),
             Ok(hold) => {
                 seat.waiting.push(Waiting { client, attempt, deadline, state: Kept::Held(hold, out) });
                 self.after(HOLD, Event::Deadline(at));
@@ -468,13 +468,13 @@ impl World {
                 Kept::Held(hold, out) => {
                     let core = &mut self.live_seat(at.node, at.seat).core;
                     match core.hold_state(hold) {
-                        HoldState::Released => self.reply(client, attempt, out),
-                        HoldState::Held if now < deadline => {
+                        CommitWaitState::Released => self.reply(client, attempt, out),
+                        CommitWaitState::Held if now < deadline => {
                             let state = Kept::Held(hold, out);
                             let waiting = Waiting { client, attempt, deadline, state };
                             self.live_seat(at.node, at.seat).waiting.push(waiting);
                         }
-                        HoldState::Held | HoldState::Lost | HoldState::Unlogged => {
+                        CommitWaitState::Held | CommitWaitState::Lost | CommitWaitState::Unlogged => {
                             self.reply(client, attempt, UNKNOWN.to_vec());
                         }
                     }

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use carousel_cluster::config::SlotRange;
 use carousel_cluster::controller::{self, Action, Grant, LocalNode, Purpose, Renewal, SealReply, Ticket};
 use carousel_protocol::{Epoch, NodeId};
-use carousel_server::config::SlotRange;
 
 use super::events::{At, Event, Life};
 use super::world::World;

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use carousel_cluster::successor::Gap;
 use carousel_protocol::{NodeId, ShardId, SlotId};
-use carousel_server::limits::ShardLimits;
-use carousel_server::persist::record::{LogPosition, RecordHeader, RecordKind, append_record, decode_record};
-use carousel_server::shard::checkpoint::{CheckpointExtent, SlotStart};
-use carousel_server::shard::{Shard, ShardOptions};
+use carousel_shard::checkpoint::{CheckpointExtent, SlotStart};
+use carousel_shard::limits::ShardLimits;
 use carousel_shard::transfer::{LogRead, ReadPurpose};
+use carousel_shard::{Shard, ShardOptions};
+use carousel_wal::record::{LogPosition, RecordHeader, RecordKind, append_record, decode_record};
 use carousel_wal::recover::Transfers;
 use carousel_wal::slot_read::{SlotRecords, Start};
 

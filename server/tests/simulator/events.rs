@@ -1,10 +1,10 @@
 //! What can happen.
 
 use bytes::Bytes;
+use carousel_cluster::config::{ConfigCommand, ConfigReply, SlotRange};
 use carousel_cluster::controller::{self, Renewal};
 use carousel_protocol::{Epoch, NodeId, ShardId};
-use carousel_server::config::{ConfigCommand, ConfigReply, SlotRange};
-use carousel_server::shard::slot::PeerIndex;
+use carousel_shard::slot::PeerIndex;
 
 use super::control::Call;
 use super::links::{ConnId, Side};

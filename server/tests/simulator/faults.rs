@@ -1,8 +1,8 @@
 //! What goes wrong, and what operators do.
 
+use carousel_cluster::config::{ConfigCommand, MemberStatus, Quorums};
 use carousel_protocol::{NodeId, SlotId, SlotRun};
-use carousel_server::config::{ConfigCommand, MemberStatus, Quorums};
-use carousel_server::shard::slot::Change;
+use carousel_shard::slot::Change;
 
 use super::disk::Disk;
 use super::events::{At, Event};

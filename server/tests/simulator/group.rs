@@ -4,9 +4,9 @@ use super::healing::LATE_MAP;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use carousel_cluster::config::{ClusterState, ConfigCommand, ConfigReply, MemberSpec, SlotRange, apply};
 use carousel_cluster::controller::{self, Purpose, incarnation_of};
 use carousel_protocol::{NodeId, SlotId, SlotRun};
-use carousel_server::config::{ClusterState, ConfigCommand, ConfigReply, MemberSpec, SlotRange, apply};
 
 use super::events::{At, Event, Life};
 use super::faults::MoveStep;

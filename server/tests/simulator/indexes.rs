@@ -9,9 +9,9 @@ use carousel_protocol::command_table::CommandId;
 use carousel_protocol::resp::{ReplyWriter, Version};
 use carousel_protocol::{Database, SlotId};
 use carousel_search::{Catalog, Host, Indexes, NoteChange, Pace, Pending, Request, Scheduler, Table, Task};
-use carousel_server::store::{KeyHasher, Table as Keys};
 use carousel_shard::Shard;
 use carousel_shard::slot::Serve;
+use carousel_store::{KeyHasher, Table as Keys};
 use futures::executor::block_on;
 
 use crate::events::At;

@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use carousel_protocol::{Incarnation, NodeId, ShardId, SlotId};
-use carousel_server::shard::slot::{LinkId, PeerIndex};
+use carousel_shard::slot::{LinkId, PeerIndex};
 
 use super::events::{At, Event, Life};
 use super::scenario::{MS, US};

@@ -57,7 +57,7 @@ mod world;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use carousel_server::planted::Bug;
+use carousel_cluster::planted::Bug;
 use checks::Counts;
 use plant::Plant;
 use run::{Violation, run};

@@ -3,9 +3,9 @@
 
 use std::collections::BTreeSet;
 
+use carousel_cluster::config::{ConfigCommand, MemberChange};
 use carousel_cluster::moves;
 use carousel_protocol::{NodeId, SlotId};
-use carousel_server::config::{ConfigCommand, MemberChange};
 
 use super::events::{At, Event};
 use super::faults::Strike;

@@ -2,13 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use carousel_cluster::config::SlotRange;
 use carousel_cluster::controller::{self, Controller, SealReply, SlotReport};
 use carousel_protocol::{Epoch, Incarnation, NodeId, ShardId, SlotId};
-use carousel_server::config::SlotRange;
-use carousel_server::shard::checkpoint::{CheckpointExtent, CheckpointStep};
-use carousel_server::shard::slot::{LinkId, PeerIndex};
-use carousel_server::shard::{ReadyChange, Reservation, Shard};
-use carousel_server::store;
+use carousel_shard::checkpoint::{CheckpointExtent, CheckpointStep};
+use carousel_shard::slot::{LinkId, PeerIndex};
+use carousel_shard::{ReadyChange, Reservation, Shard};
 
 use super::client::Waiting;
 use super::clock::Clock;
@@ -498,7 +497,7 @@ impl World {
         seat.core.upkeep().tick_replication(now);
         seat.core.upkeep().tick_flushes(now);
         seat.core.upkeep().tick_feed(now);
-        store::sweep(100);
+        carousel_store::sweep(100);
         let output = seat.core.has_output();
         let has_begun = process.begun;
         if !self.nodes[at.node].disk.is_whole {

@@ -1,7 +1,7 @@
 //! Bugs that are planted to see whether the checks find them.
 
-use carousel_server::limits::ShardLimits;
-use carousel_server::planted::Bug;
+use carousel_cluster::planted::Bug;
+use carousel_shard::limits::ShardLimits;
 
 use super::scenario::{Fault, Logging, MS, Scenario};
 

@@ -2,10 +2,10 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use carousel_cluster::config::LEASE_MS_DEFAULT;
 use carousel_cluster::config::{ConfigCommand, PEER_VERSION};
-use carousel_server::config::LEASE_MS_DEFAULT;
-use carousel_server::planted::Bug;
-use carousel_server::store::Value;
+use carousel_cluster::planted::Bug;
+use carousel_store::Value;
 
 use super::checks::Counts;
 use super::events::Event;
@@ -80,9 +80,9 @@ pub fn run_with_extensions(seed: u64, steps: u64) -> Result<[u64; 3], Violation>
 /// Runs a simulation with the bug planted, and turns a panic into a violation.
 pub fn catch_violation<T>(bug: Option<Bug>, simulate: impl FnOnce() -> T) -> Result<T, Violation> {
     PROGRESS.set((0, 0));
-    carousel_server::planted::plant(bug);
+    carousel_cluster::planted::plant(bug);
     let result = catch_unwind(AssertUnwindSafe(simulate));
-    carousel_server::planted::plant(None);
+    carousel_cluster::planted::plant(None);
     result.map_err(|panic| {
         let what = panic
             .downcast_ref::<String>()

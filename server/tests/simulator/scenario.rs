@@ -1,7 +1,7 @@
 //! What a seed stands for: the shape of the cluster and which faults it meets how often.
 
 use carousel_protocol::{SlotId, key_slot};
-use carousel_server::limits::ShardLimits;
+use carousel_shard::limits::ShardLimits;
 
 use super::random::Rng;
 

@@ -6,10 +6,15 @@ use carousel_commands::Now;
 use carousel_protocol::command_table::lookup;
 use carousel_protocol::resp::{Argv, Version};
 use carousel_script::{Engine, Host, LogLevel, Options, Script};
-use carousel_server::shard::{Hold, Refusal, Request, Shard};
+use carousel_shard::{CommitWait, Refusal, Request, Shard};
 
 /// Runs `EVAL script 2 key key argument...`, whose keys are of the request's slot.
-pub fn eval(shard: &mut Shard, now: Now, request: Request<'_>, out: &mut Vec<u8>) -> Result<Hold, Refusal> {
+pub fn eval(
+    shard: &mut Shard,
+    now: Now,
+    request: Request<'_>,
+    out: &mut Vec<u8>,
+) -> Result<CommitWait, Refusal> {
     let (argv, script) = (request.argv, Script::new(request.argv.get(1)).expect("a valid script"));
     let run = |shard: &mut Shard| {
         let (keys, args) = ([argv.get(3), argv.get(4)], argv.skip(5).iter().collect::<Vec<_>>());
@@ -17,7 +22,7 @@ pub fn eval(shard: &mut Shard, now: Now, request: Request<'_>, out: &mut Vec<u8>
         Engine::new(Options::default()).eval(&script, keys, args, request.version, &mut host, out)
     };
     let (_, waits) = shard.transact(now, (&[request.slot], false), true, |_| Ok(()), run)?;
-    Ok(waits.first().copied().unwrap_or(Hold::None))
+    Ok(waits.first().copied().unwrap_or(CommitWait::None))
 }
 
 struct ShardHost<'a> {

@@ -2,7 +2,7 @@
 
 use std::sync::Mutex;
 
-use carousel_server::planted::Bug;
+use carousel_cluster::planted::Bug;
 
 use crate::coordination::Tally;
 use crate::run::Violation;

@@ -5,8 +5,8 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 
 use carousel_cluster::controller::Ticket;
+use carousel_commands::Now;
 use carousel_protocol::{NodeId, ShardId, SlotId};
-use carousel_server::Now;
 
 use super::checks::Checks;
 use super::client::Client;

@@ -21,9 +21,9 @@ mod worker;
 use std::collections::BTreeMap;
 
 use carousel_cluster::config::{ConfigCommand, PEER_VERSION};
+use carousel_cluster::planted::Bug;
 use carousel_protocol::SlotId;
 use carousel_protocol::resp::Reply;
-use carousel_server::planted::Bug;
 
 use self::ledger::{Ledger, LockKind, Session};
 use self::transport::{Attempt, Transport};

@@ -1,6 +1,6 @@
 //! `CAROUSEL_CO_SEEDS` sets the number of seeds, `CAROUSEL_SIM_FIRST` the first, and `CAROUSEL_CO_SEED` runs one.
 
-use carousel_server::planted::Bug;
+use carousel_cluster::planted::Bug;
 
 use super::run;
 use crate::run::Violation;

@@ -2,10 +2,10 @@
 //! `control::persistence::checkpoint` asks for them: one operation at a time, each shard when it likes.
 
 use carousel_protocol::Incarnation;
-use carousel_server::persist::storage::memory::MemoryStorage;
-use carousel_server::persist::transactions::TransactionId;
-use carousel_server::persist::{CheckpointEnd, CheckpointWriter, LogPosition};
-use carousel_server::shard::checkpoint::{CheckpointExtent, CheckpointStep};
+use carousel_shard::checkpoint::{CheckpointExtent, CheckpointStep};
+use carousel_wal::storage::memory::MemoryStorage;
+use carousel_wal::transactions::TransactionId;
+use carousel_wal::{CheckpointEnd, CheckpointWriter, LogPosition};
 
 use super::life::{Order, World};
 use super::seat::{Died, Seat};

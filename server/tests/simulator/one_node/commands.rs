@@ -2,7 +2,7 @@
 
 use carousel_protocol::resp::Version;
 use carousel_protocol::{Database, SlotId, key_slot};
-use carousel_server::shard::Request;
+use carousel_shard::Request;
 use carousel_shard::command::OwnedCommand;
 
 use crate::random::Rng;

@@ -1,8 +1,8 @@
 //! A transaction that commits on one shard before a checkpoint, and on the other during its seal. Few seeds get there.
 
+use carousel_commands::Now;
 use carousel_protocol::{ShardId, SlotId};
-use carousel_server::Now;
-use carousel_server::shard::{Shard, Wanted};
+use carousel_shard::{LockRequest, Shard};
 
 use super::commands::{append_on, slots};
 use super::life::{Order, World};
@@ -39,7 +39,7 @@ fn commit_late(world: &mut World, seats: &mut [Seat]) -> Result<(), Died> {
     let (now, slots) = (world.now(), SHARDS.map(slot_on));
     let id = seats[0].core.new_transaction();
     for (seat, slot) in seats.iter_mut().zip(slots) {
-        assert_eq!(seat.core.transactions().try_lock(id, &Wanted::Slots(vec![slot]), true), Ok(true));
+        assert_eq!(seat.core.transactions().try_lock(id, &LockRequest::Slots(vec![slot]), true), Ok(true));
     }
     // It writes only on the first shard, so the second logs its `Begin` with its `Commit`.
     seats[0].core.act(id, |core| append(core, now, slots[0]));

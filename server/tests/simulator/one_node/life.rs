@@ -5,15 +5,14 @@ use std::path::Path;
 use std::sync::Arc;
 
 use carousel_protocol::{Incarnation, NodeId, ShardId, key_slot};
-use carousel_server::limits::ShardLimits;
-use carousel_server::persist::storage::memory::{Faults, MemoryStorage};
-use carousel_server::persist::transactions::{Note, decide};
-use carousel_server::persist::{
+use carousel_shard::limits::ShardLimits;
+use carousel_shard::transaction::CommitBoard;
+use carousel_shard::{CommitWait, CommitWaitState, Shard, ShardOptions};
+use carousel_wal::storage::memory::{Faults, MemoryStorage};
+use carousel_wal::transactions::{Note, decide};
+use carousel_wal::{
     DataDir, LogMarks, LogOptions, RecordHeader, append_clean_stop, append_record, append_start,
 };
-use carousel_server::shard::{Hold, HoldState, Shard, ShardOptions};
-use carousel_server::store;
-use carousel_shard::transaction::CommitBoard;
 
 use super::checkpoints::Checkpoint;
 use super::commands::{command, slots};
@@ -85,7 +84,7 @@ pub struct World {
     pub(super) running: Vec<Running>,
     pub(super) board: CommitBoard,
     /// Replies that have not been sent, with what they wait for on each shard.
-    pub(super) replies: Vec<(Vec<(usize, Hold)>, Seen)>,
+    pub(super) replies: Vec<(Vec<(usize, CommitWait)>, Seen)>,
     pub(super) checkpoint: Option<Checkpoint>,
     /// Transactions end soon.
     is_hasty: bool,
@@ -238,7 +237,7 @@ impl World {
             };
             marks.push(report.marks);
         }
-        while store::sweep(usize::MAX) {}
+        while carousel_store::sweep(usize::MAX) {}
         shards.iter_mut().for_each(|shard| shard.log().replay_done());
         let found = || shards.iter().flat_map(states_of).collect();
         self.history.check(&found())?;
@@ -280,8 +279,9 @@ impl World {
     }
 
     fn send_replies(&mut self, seats: &[Seat]) {
-        let is_released =
-            |(shard, wait): &(usize, Hold)| seats[*shard].core.hold_state(*wait) == HoldState::Released;
+        let is_released = |(shard, wait): &(usize, CommitWait)| {
+            seats[*shard].core.hold_state(*wait) == CommitWaitState::Released
+        };
         for (_, seen) in self.replies.extract_if(.., |(waits, _)| waits.iter().all(is_released)) {
             self.history.acknowledge(seen);
         }
@@ -397,7 +397,7 @@ impl World {
 
     /// What the shard has done goes into its log.
     pub(super) fn end_turn(&mut self, seats: &mut [Seat], at: usize) -> Result<(), Died> {
-        while store::sweep(usize::MAX) {}
+        while carousel_store::sweep(usize::MAX) {}
         // (Ending a turn may make a slot writable again, and what that makes is part of what the next turn ends.)
         let is_written = seats[at].end_turn()?;
         if is_written {

@@ -19,7 +19,7 @@ mod seat;
 mod state;
 mod transactions;
 
-use carousel_server::planted::Bug;
+use carousel_cluster::planted::Bug;
 use life::{Counts, Order, World};
 
 use crate::run::catch_violation;

@@ -1,8 +1,8 @@
 //! A shard with its log, as `worker` and `worker::journal` drive it.
 
-use carousel_server::persist::storage::memory::MemoryStorage;
-use carousel_server::persist::{AppendError, Log, LogPosition};
-use carousel_server::shard::Shard;
+use carousel_shard::Shard;
+use carousel_wal::storage::memory::MemoryStorage;
+use carousel_wal::{AppendError, Log, LogPosition};
 
 /// The process is over.
 pub struct Died;

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use carousel_protocol::{Database, ShardId, SlotId};
-use carousel_server::shard::Shard;
-use carousel_server::store::{EntryRef, Value};
+use carousel_shard::Shard;
+use carousel_store::{EntryRef, Value};
 
 /// A slot's keys of all databases, and what each holds.
 pub type SlotState = BTreeMap<(Database, Vec<u8>), String>;

@@ -3,11 +3,11 @@
 
 use std::collections::BTreeMap;
 
+use carousel_commands::Now;
 use carousel_protocol::{ShardId, SlotId};
-use carousel_server::Now;
-use carousel_server::persist::transactions::TransactionId;
-use carousel_server::shard::{Hold, HoldState, Wanted};
 use carousel_shard::transaction::Borrower;
+use carousel_shard::{CommitWait, CommitWaitState, LockRequest};
+use carousel_wal::transactions::TransactionId;
 
 use super::commands::{command_across, command_on, slots};
 use super::history::{Known, Seen};
@@ -25,7 +25,7 @@ pub struct Running {
     /// Shards that have not done the present part.
     left: Vec<usize>,
     part: Part,
-    holds: BTreeMap<usize, Hold>,
+    holds: BTreeMap<usize, CommitWait>,
     /// It keeps its slots until its logs are written, as on a cluster's member.
     keeps_locks: bool,
     /// Otherwise, its number once it has run and written.
@@ -113,7 +113,7 @@ impl World {
         let coordinator = self.rng.index(seats.len());
         let id = seats[coordinator].core.new_transaction();
         for (shard, slots) in &by_shard {
-            let wants = if all { Wanted::All } else { Wanted::Slots(slots.clone()) };
+            let wants = if all { LockRequest::All } else { LockRequest::Slots(slots.clone()) };
             if seats[*shard].core.transactions().try_lock(id, &wants, true) != Ok(true) {
                 seats.iter_mut().for_each(|seat| seat.core.transactions().unlock(id));
                 return;
@@ -147,8 +147,8 @@ impl World {
                 }
             }
             Part::Commit => {
-                let is_released = |(shard, hold): (&usize, &Hold)| {
-                    seats[*shard].core.hold_state(*hold) == HoldState::Released
+                let is_released = |(shard, hold): (&usize, &CommitWait)| {
+                    seats[*shard].core.hold_state(*hold) == CommitWaitState::Released
                 };
                 if !running.holds.iter().all(is_released) && self.order != Order::UnlockEarly {
                     running.left.clear();

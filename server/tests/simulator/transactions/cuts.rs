@@ -9,9 +9,9 @@ use carousel_commands::{Effect, EffectIter, Tables};
 use carousel_protocol::feed::Entry;
 use carousel_protocol::resp::Reply;
 use carousel_protocol::{Database, Position, SlotId};
-use carousel_server::store::KeyHasher;
 use carousel_shard::feed::FeedQuery;
 use carousel_shard::feed::cut::{CutAnswer, CutAttempt, CutStep, ROUNDS};
+use carousel_store::KeyHasher;
 
 use super::history::{History, balance_in, numbers_in};
 use super::{Account, BankEvent, OPENING_BALANCE};

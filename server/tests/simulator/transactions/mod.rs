@@ -25,10 +25,10 @@ mod transport;
 use std::collections::BTreeMap;
 
 use carousel_cluster::config::{ConfigCommand, PEER_VERSION};
+use carousel_cluster::planted::Bug;
 use carousel_commands::transaction_items;
 use carousel_protocol::resp::{Reply, parse_reply};
 use carousel_protocol::{Database, SlotId};
-use carousel_server::planted::Bug;
 use carousel_shard::distributed::Delivery;
 
 use self::client::{Client, Kind};

@@ -5,7 +5,7 @@
 //! | `CAROUSEL_TXN_CRASH_SEEDS` | the number of seeds with a crash at every step |
 //! | `CAROUSEL_TXN_CRASH` | runs one of those crashes, in `one_crash` |
 
-use carousel_server::planted::Bug;
+use carousel_cluster::planted::Bug;
 
 use super::client::Kind;
 use super::crash::{self, Crash, Moment, Victim};

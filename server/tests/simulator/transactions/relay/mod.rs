@@ -9,11 +9,11 @@ mod tests;
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
+use carousel_cluster::planted::Bug;
 use carousel_protocol::command_table::CommandId;
 use carousel_protocol::resp::{Reply, Version};
 use carousel_protocol::{Database, NodeId, ShardId, SlotId};
 use carousel_relay::{Action, CallId, Fate, Options, Reach, Requests, Routes, Sender, Time, Traits};
-use carousel_server::planted::Bug;
 use carousel_shard::command::Caller;
 use carousel_shard::testing::request;
 

@@ -1,6 +1,6 @@
 //! `CAROUSEL_RELAY_SEEDS` is the number of seeds, and `CAROUSEL_SIM_FIRST` the first.
 
-use carousel_server::planted::Bug;
+use carousel_cluster::planted::Bug;
 
 use super::run;
 use crate::setting;

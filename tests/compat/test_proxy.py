@@ -74,8 +74,7 @@ def test_the_proxy_port_is_a_standalone_server_and_the_client_port_is_not(proxy_
         script = ("EVAL", "return redis.call('INFO', 'server')", len(declared), *declared)
         assert b"redis_mode:standalone" in proxy.call(*script)
     assert proxy.call("CLUSTER", "SLOTS") == b"-ERR This instance has cluster support disabled\r\n"
-    for command in ("SWAPDB 0 1", "CLIENT QUORUM W 3"):
-        assert proxy.call(*command.split()).endswith(b" is not available on the proxy port\r\n")
+    assert proxy.call("SWAPDB", 0, 1).endswith(b" is not available on the proxy port\r\n")
     assert proxy.call("MSET", keys[0], "a", keys[1], "b") == OK
     with Raw(proxy_trio.nodes[0].port) as direct:
         assert b"redis_mode:cluster" in direct.call("INFO", "server")
@@ -339,7 +338,7 @@ def test_a_bad_batch_is_refused_and_changes_nothing(proxy_trio, connect, keys):
             ):
                 assert raw.call("CO.EXEC", keys[0], *words).startswith(error), words
         assert direct.call("CLIENT", "QUORUM", "W", 3) == OK
-        assert b"the cluster's W" in direct.call("CO.EXEC", keys[0], "ONCE", session, 2, "ANYSLOT", *write)
+        assert direct.call("CO.EXEC", keys[0], "ONCE", session, 3, "ANYSLOT", "DO", 3, "SET", keys[1], 1).startswith(b"*")
         assert elsewhere.call("CO.EXEC", keys[0], "ONCE", session, 2, "ANYSLOT", *write).startswith(b"-MOVED ")
     assert proxy.call("DBSIZE") == b":1\r\n" and proxy.call("GET", keys[1]) == b"$1\r\n1\r\n"
     assert_free(proxy, keys)

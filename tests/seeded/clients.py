@@ -66,7 +66,7 @@ class Registers(Workload):
         for endpoint in self.scene.endpoints():
             for step in (self.load.write, self.load.write_once, self.load.read):
                 yield self.repeat(partial(step, Client(self.history, endpoint.host)), 0.008)
-            if self.scene.deployment.shape == "sharded":
+            if self.scene.deployment.is_cluster:
                 yield self.repeat(partial(self.load.read, Client(self.history, endpoint.host, STRONG_READS)), 0.015)
 
     def successes(self) -> int:

@@ -15,7 +15,7 @@ from deployment import RECOVERY_LIMIT_S, SHAPES, Deployment, tell
 from events import FAULTS, OPERATIONS, Event
 from scene import Scene
 from scheduler import CONTROLS, SEED, elapsed_s
-from trials import Caches, FreshReads, NodeCommands, Scans, Scripts, Turns, Watches
+from trials import Caches, FreshReads, NodeCommands, Quorums, Scans, Scripts, Turns, Watches
 
 # Each seed has one of these, which find any lost write, and two of the others.
 LEDGERS: dict[str, Callable[[Scene], Workload]] = {"registers": Registers, "bank": Bank, "pipelines": Pipelines}
@@ -27,6 +27,7 @@ OTHERS: dict[str, Callable[[Scene], Workload]] = {
     "caches": Caches,
     "node-commands": NodeCommands,
     "scripts": Scripts,
+    "quorums": Quorums,
 }
 # These send so little that every seed has them.
 CHEAP: dict[str, Callable[[Scene], Workload]] = {

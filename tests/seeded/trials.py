@@ -243,3 +243,43 @@ class Scripts(Trials):
         for pair, count in self.counts.items():
             [[first, second]] = await self.scene.any_endpoint().read(["MGET", *pair])
             assert first == second and int(first or 0) >= count, f"{pair} were {count}, and are {first} and {second}"
+
+
+class Quorums(Trials):
+    """A write with W = 3 needs three running nodes. Strong reads at replicas see it, in its pipeline and elsewhere."""
+
+    client_count = 3
+
+    def running(self) -> set[str]:
+        return {node.ip for node in self.scene.deployment.nodes if node.process}
+
+    async def read(self, endpoint: Endpoint, key: str) -> Any:
+        with endpoint.connection() as connection:
+            return (await connection.pipeline([["READONLY"], ["GET", key]]))[-1]
+
+    async def trial(self) -> bool:
+        scene, key, other = self.scene, self.scene.new_key("copied"), self.scene.new_key("copied")
+        copies = len(set(scene.deployment.hosts[:3]))
+        writes: list[list[Command]] = [
+            [("INCR", key)],
+            [("MSET", key, 1, other, 1)],
+            [("MULTI",), ("INCR", key), ("INCR", other), ("EXEC",)],
+            [("EVAL", "return redis.call('INCR', KEYS[1])", 1, key)],
+        ]
+        write = scene.dice.choice(writes)
+        # `PUBSUB` waits for the write, so that the next read is at a copy.
+        gap: Command = scene.dice.choice((["PING"], ["PUBSUB", "HELP"]))
+        with scene.any_endpoint().connection() as connection:
+            # A node that has just started does not know the number of copies.
+            if await connection.pipeline([("CLIENT", "QUORUM", "W", copies), ("READONLY",)]) != ["OK", "OK"]:
+                return False
+            running, disturbances = self.running(), scene.disturbances
+            before, *_, written, _, after = await connection.pipeline([("GET", key), *write, gap, ("GET", key)])
+            running |= self.running()
+        if isinstance(written, Error) and written.code == "EXECABORT" or not self.succeeded(before, written, after):
+            return False
+        assert len(running) >= copies or scene.disturbances != disturbances, f"only {running} have {write}"
+        assert [before, after] == [None, "1"], f"the reads around {write} give {before} and {after}"
+        replies = await asyncio.gather(*(self.read(endpoint, key) for endpoint in scene.endpoints()))
+        assert all(reply == "1" or isinstance(reply, Error) for reply in replies), f"{key} is read as {replies}"
+        return self.succeeded(*replies)

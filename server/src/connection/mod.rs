@@ -6,6 +6,7 @@
 mod batch;
 mod blocking;
 mod bounds;
+mod copy_reads;
 mod dismissal;
 mod flush;
 mod hooks;

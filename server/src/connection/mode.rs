@@ -18,7 +18,8 @@ impl Connection {
         let map = node.map();
         let modes = &map.state.databases;
         self.database = modes.route(self.session.database);
-        self.session.set_standalone(node.is_standalone_in(&map));
+        self.session
+            .follow_cluster(node.is_standalone_in(&map), map.state.read_quorum_of(map.state.copies_wanted()));
         self.lacks_map = self.session.is_proxy()
             && !(map.joined() && map.registered)
             && (map.has_left() || node.cluster_stats.started_as_member() != Some(false));

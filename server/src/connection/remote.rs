@@ -11,6 +11,7 @@ use carousel_relay::{Fate, Options, Reach, RequestId, Traits};
 use carousel_shard::command::{Caller, OwnedCommand, Scope};
 use carousel_shard::databases::needs_proxy_port;
 use carousel_shard::{CommitWait, Refusal};
+use futures::FutureExt as _;
 
 use super::input::Input;
 use super::outbox::Outbox;
@@ -40,13 +41,14 @@ impl Connection {
         spec: &'static CommandSpec,
         argv: Argv<'_>,
     ) -> Flow {
+        if let Remote::Slot(slot) = remote
+            && self.session.reads_copies()
+            && let Some(flow) = self.read_at_copy(now, slot, spec, argv)
+        {
+            return flow;
+        }
+        self.copy_reads.interrupt();
         let described = match remote {
-            Remote::Slot(slot)
-                if self.session.is_on_replica_port()
-                    && let Some(flow) = self.read_at_copy(now, slot, spec, argv) =>
-            {
-                return flow;
-            }
             Remote::Slot(slot) if !is_write(spec) && self.read_here(now, slot, spec, argv) => {
                 return Ok(Begun::Replied);
             }
@@ -120,6 +122,9 @@ impl Connection {
     ) -> Flow {
         match route(spec, argv, None, Caller { database: self.database, ..self.caller() }, &self.view) {
             Plan::Data(Target::One(_, _, home)) if self.session.forwards && !self.multi.is_open() => {
+                if self.session.write_quorum.is_some() {
+                    self.admit_write_quorum(spec)?;
+                }
                 self.run_remote(self.handle.now(), Remote::Slot(home), spec, argv)
             }
             _ => refused(needs_proxy_port(self.database)),
@@ -140,7 +145,8 @@ impl Connection {
             self.session.closing = true;
             return Err(Refusal::Answer(REMOVED.into()));
         }
-        if now.mono_ns < self.consistency(now).1 + self.handle.settings().commit_timeout_ns {
+        if now.mono_ns < self.input_since_ns.unwrap_or(now.mono_ns) + self.handle.settings().commit_timeout_ns
+        {
             return Err(Refusal::Locked);
         }
         match spec.id {
@@ -187,11 +193,13 @@ impl Connection {
     #[inline]
     pub(super) fn relay(
         &self,
-        described: (Reach, Traits),
+        (reach, mut traits): (Reach, Traits),
         (spec, argv): (&'static CommandSpec, Argv<'_>),
         mut options: Option<Options>,
     ) -> RequestId {
-        let slot = if let Reach::Slot(slot) = described.0 { slot } else { self.view.own_slot };
+        traits.write_quorum = self.session.write_quorum.filter(|_| traits.writes);
+        self.copy_reads.interrupt();
+        let slot = if let Reach::Slot(slot) = reach { slot } else { self.view.own_slot };
         // The commands of an `EXEC` have their own databases.
         let database = if spec.id == CommandId::Exec { self.database.plain() } else { self.database };
         self.with_relay(|relay| {
@@ -204,7 +212,7 @@ impl Connection {
                 relay.observer.tracker = tracker.or(relay.observer.tracker.take());
             }
             relay.add(
-                described,
+                (reach, traits),
                 Caller { database, ..self.caller() }.request(spec, slot, argv),
                 options.as_ref(),
             )
@@ -226,13 +234,9 @@ impl Connection {
         };
         match &described {
             (_, traits) if !traits.writes => {}
-            (Reach::Slot(slot), traits) if !traits.may_widen => {
-                self.written.note_relayed(&self.handle.node, Some(*slot))
-            }
-            (Reach::Slots(slots), _) => {
-                slots.iter().for_each(|slot| self.written.note_relayed(&self.handle.node, Some(*slot)))
-            }
-            _ => self.written.note_relayed(&self.handle.node, None),
+            (Reach::Slot(slot), traits) if !traits.may_widen => self.note_relayed_write(Some(*slot)),
+            (Reach::Slots(slots), _) => slots.iter().for_each(|slot| self.note_relayed_write(Some(*slot))),
+            _ => self.note_relayed_write(None),
         }
         let id = self.relay(described, command, options);
         self.batch.add_relayed(id);
@@ -257,12 +261,20 @@ impl Connection {
         match plan {
             Plan::Remote(Remote::Slot(_)) => {
                 let command = OwnedCommand::of(command.spec, self.database, command.argv());
-                return proxy.execute_all([command].into_iter()).await.concat();
+                let execution =
+                    proxy.execute_all([command.clone()].into_iter()).map(|replies| replies.concat());
+                return self.with_write_quorum(&command, Box::pin(execution)).await;
             }
-            Plan::Remote(Remote::Batch) => return proxy.execute_batch(caller, command).await,
+            Plan::Remote(Remote::Batch) => {
+                return self.with_write_quorum(command, Box::pin(proxy.execute_batch(caller, command))).await;
+            }
             Plan::Remote(Remote::AllKeys) => {
-                return proxy
-                    .execute_on_all(command, caller.version, &self.listed_slots(command.spec.id))
+                let slots = self.listed_slots(command.spec.id);
+                return self
+                    .with_write_quorum(
+                        command,
+                        Box::pin(proxy.execute_on_all(command, caller.version, &slots)),
+                    )
                     .await;
             }
             Plan::Remote(Remote::Search) => {

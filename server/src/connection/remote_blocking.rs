@@ -56,7 +56,9 @@ impl Connection {
         self.until(input, Outbox::is_settled).await;
         let timeout_ms = block_timeout_ms(command.spec, command.argv()).ok().flatten();
         let reply = self.proxy.clone().coordination_reply(command.clone(), self.session.version, timeout_ms);
-        self.block_until(command, reply, None, input).await.map(Answer::committed)
+        self.block_until(command, self.with_write_quorum(command, Box::pin(reply)), None, input)
+            .await
+            .map(Answer::committed)
     }
 
     /// Starts the attempts again after each change of the database's mode.
@@ -215,7 +217,7 @@ impl Connection {
         } else {
             refusal_of_node(handle, began, target.shard, slot, traits.writes)
         };
-        let (reply, waits) = match admitted
+        let (reply, mut waits) = match admitted
             .and_then(|()| try_begin(handle, caller, &self.new_claim(), command, Scope::Slot, slot, stamp))
         {
             Ok(Began::Served(executed)) => executed,
@@ -237,6 +239,9 @@ impl Connection {
         // It may have waited for longer than receipts are kept, but it has been served just now.
         let served_ns =
             began.mono_ns.max(handle.now().mono_ns.saturating_sub(handle.settings().commit_timeout_ns / 2));
+        for (_, wait) in &mut waits {
+            *wait = wait.at_least(self.session.write_quorum.filter(|_| traits.writes));
+        }
         if handle.released(&waits).await.is_ok() {
             return Ok(Woken::WithReply(reply));
         }

@@ -137,7 +137,7 @@ impl Connection {
         let (watched, watch) = self.multi.hand_over_watch();
         // A script that has been flushed meanwhile gets its error when it is to run.
         let (reach, traits) = describe(&self.handle, queued.iter().map(seen), &watched)
-            .unwrap_or((Reach::Any, Traits::default()));
+            .unwrap_or((Reach::Any, Traits { writes: true, ..Traits::default() }));
         (
             (reach, Traits { queued: queued.len() as u32, ..traits }),
             Options { queued, watched, ..Options::default() },

@@ -3,21 +3,16 @@
 use std::collections::BTreeSet;
 
 use carousel_cluster::SlotMask;
-use carousel_commands::Now;
-use carousel_protocol::command_table::{CommandId, CommandSpec, Flags, Place};
+use carousel_protocol::command_table::{CommandId, CommandSpec, Flags};
 use carousel_protocol::resp::Argv;
 use carousel_protocol::{ShardId, SlotId};
-use carousel_relay::{Options, Reach, Traits};
 use carousel_shard::Redirection;
 use carousel_shard::Refusal;
-use carousel_shard::command::{OwnedCommand, Scope};
 
-use super::input::Input;
-use super::request::Flow;
 use super::serve::Connection;
 use crate::execute::key_slots;
 use crate::execute::script::Program;
-use crate::plan::{Plan, Remote, View, is_script, reads_unnamed_keys, route};
+use crate::plan::{Plan, Remote, View, is_script, route};
 use crate::worker::ShardHandle;
 
 pub(super) const READ_ONLY: &str = "READONLY You can't write against a read only replica.";
@@ -74,7 +69,7 @@ impl Connection {
             && slots.all(|slot| self.is_primary_of(slot))
     }
 
-    fn is_primary_of(&self, slot: SlotId) -> bool {
+    pub(super) fn is_primary_of(&self, slot: SlotId) -> bool {
         self.proxy.routes().target(slot).is_ok_and(|target| target.node.is_none())
     }
 
@@ -83,49 +78,6 @@ impl Connection {
         let (map, preferred) =
             (self.handle.node.map(), self.handle.node.settings().cluster_preferred_endpoint_type);
         Some(Refusal::Redirect(Redirection::new(slot, map.run_of(slot)?.primary(), &map.state, preferred)))
-    }
-
-    /// Executes a read on this node's copy, or parks it. `None` if it is to be relayed to the primary.
-    pub(super) fn read_at_copy(
-        &mut self,
-        now: Now,
-        slot: SlotId,
-        spec: &'static CommandSpec,
-        argv: Argv<'_>,
-    ) -> Option<Flow> {
-        let names_its_keys =
-            matches!(spec.place_for(argv), Place::Key | Place::Blocking) && !reads_unnamed_keys(spec, argv);
-        let is_primary = self.is_primary_of(slot);
-        let would_overtake =
-            !self.outbox.is_relay_idle() && self.session.consistency().read_quorum != Some(1);
-        if is_primary || would_overtake || !names_its_keys || !spec.flags.contains(Flags::READONLY) {
-            return None;
-        }
-        match self.run_on(now, self.handle.owner(slot), Scope::Slot, slot, spec, argv) {
-            // The deadline is checked here, so that it ends in a relayed read and not in an error.
-            Err(refusal) if self.may_wait(&refusal) => Some(Err(Refusal::Locked)),
-            Err(refusal) if refusal.is_transient() => {
-                self.parked_since = None;
-                None
-            }
-            flow => Some(flow),
-        }
-    }
-
-    /// Relays a read that this node's copy has refused on another thread.
-    pub(super) async fn read_at_primary(
-        &self,
-        command: &OwnedCommand,
-        slot: SlotId,
-        input: &mut Input,
-    ) -> Vec<u8> {
-        let options = Options { is_part: true, ..Options::default() };
-        let id = self.relay(
-            (Reach::Slot(slot), Traits::of(command.spec)),
-            (command.spec, command.argv()),
-            Some(options),
-        );
-        self.relayed_reply(id, input).await.0
     }
 
     /// The slots of a relayed command on all keys. A cluster client asks one replica per primary, and expects that primary's keys.

@@ -1,17 +1,17 @@
-//! Waits for replicas: `WAIT` and `WAITAOF`.
+//! Waits for replicas: `WAIT`, `WAITAOF` and the connection's own W.
 
 use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
 
 use carousel_admin::{replicas_acknowledging, replicas_wanted};
-use carousel_protocol::ShardId;
+use carousel_cluster::config::Feature;
 use carousel_protocol::command_table::{CommandId, CommandSpec};
 use carousel_protocol::resp::Argv;
-
+use carousel_protocol::{ShardId, SlotId};
+use carousel_shard::Refusal;
 use carousel_shard::command::OwnedCommand;
 use carousel_shard::replication::progress::Holders;
-use carousel_shard::replication::quorum::effective;
 use futures::future::{OptionFuture, join, join_all};
 
 use super::blocking::Unserved;
@@ -19,8 +19,9 @@ use super::input::Input;
 use super::serve::Connection;
 use crate::execute::blocking::deadline_ns;
 use crate::execute::session::syncs_always;
-use crate::execute::{Failure, reply_of};
-use crate::remote::{Copies, ReplicaPolls};
+use crate::execute::{Failure, error_reply, key_slots, reply_of};
+use crate::plan::may_write;
+use crate::remote::{Copies, QuorumCheck, ReplicaPolls};
 use crate::worker::ShardHandle;
 use crate::worker::WrittenSlots;
 
@@ -74,13 +75,40 @@ async fn count_replicas(
 pub(super) type ReplicasWanted = (bool, usize, u64);
 
 impl Connection {
-    /// Whether `CLIENT QUORUM` has raised W above the cluster's.
-    pub(super) fn asks_for_more_copies(&self) -> bool {
-        self.session.write_quorum.is_some_and(|own| {
-            let state = &self.handle.node.map().state;
-            let copies = state.copies_wanted().max(1);
-            usize::from(own) > effective(state.write_quorum, copies)
-        })
+    /// Remembers for `WAIT` that a write to one slot, or with `None` to any, is about to be relayed.
+    #[inline]
+    pub(super) fn note_relayed_write(&mut self, slot: Option<SlotId>) {
+        self.written.note_relayed(&self.handle.node, slot, self.session.write_quorum);
+    }
+
+    /// Refuses a relayed write if older nodes would ignore the connection's W. It may have chosen that before it began to relay.
+    #[cold]
+    pub(super) fn admit_write_quorum(&mut self, spec: &CommandSpec) -> Result<(), Refusal> {
+        if !may_write(spec) && spec.id != CommandId::Exec {
+            return Ok(());
+        }
+        let supported = self.handle.node.map().state.require(Feature::RelayedQuorum);
+        supported.map_err(|error| self.rejection(spec, &format!("ERR {error}")))
+    }
+
+    /// Executes a command that reaches its primaries without the relay. If it writes, its reply waits for the connection's W.
+    pub(super) async fn with_write_quorum(
+        &self,
+        command: &OwnedCommand,
+        execution: impl Future<Output = Vec<u8>>,
+    ) -> Vec<u8> {
+        let check =
+            QuorumCheck::begin(&self.proxy, self.session.write_quorum.filter(|_| may_write(command.spec)));
+        let reply = execution.await;
+        let Some(check) = check.filter(|_| !reply.starts_with(b"-")) else { return reply };
+        let mut slots = match command.database.home() {
+            Some(home) if command.spec.id != CommandId::FlushAll => vec![home],
+            _ => key_slots(command.spec, command.argv()).collect(),
+        };
+        if slots.is_empty() {
+            slots.extend(SlotId::all());
+        }
+        check.confirm(slots).await.map_or_else(|text| error_reply(&text), |()| reply)
     }
 
     /// What a `WAIT` or `WAITAOF` waits for. `None` if it is answered at once.

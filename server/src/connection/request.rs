@@ -30,9 +30,6 @@ use crate::execute::{
 use crate::plan::{CROSS_SLOT, Plan, Rejection, Remote, Target, may_write, plan, uses_database};
 use crate::worker::Waits;
 
-const ANY_SLOT_WITH_QUORUM: &str =
-    "ERR CO.EXEC over several slots waits only for the cluster's W. Send CLIENT QUORUM W DEFAULT first";
-
 const CROSS_SLOT_HINT: &str = "a client got CROSSSLOT. If its application was written for one Redis, run \
                                'cluster-admin mode standalone', or connect it to proxy-port";
 
@@ -119,7 +116,7 @@ impl Connection {
             return self.reject(rejection, spec, argv);
         }
         if spec.id == CommandId::CoOpen {
-            self.handle.core.borrow().config.admit_session_options(argv.len())?;
+            self.handle.enter_own().core.config.admit_session_options(argv.len())?;
         }
         if self.session.is_resp2_subscriber()
             && let Some(text) = carousel_admin::pubsub::refusal(spec, argv)
@@ -157,6 +154,9 @@ impl Connection {
         }
         if self.lacks_map {
             self.await_map(now, plan, spec)?;
+        }
+        if self.session.write_quorum.is_some() && self.session.is_proxy() {
+            self.admit_write_quorum(spec)?;
         }
         if spec.id == CommandId::Debug
             && spec.place_for(argv) == Place::Slot
@@ -209,7 +209,6 @@ impl Connection {
             {
                 Err(redirection)
             }
-            Plan::AnySlot(_) if self.asks_for_more_copies() => refused(ANY_SLOT_WITH_QUORUM),
             Plan::AnySlot(_) => later(Task::Remote(Remote::Batch)),
             Plan::EachShard(target) => later(Task::EachShard(target)),
             Plan::Migrate => later(Task::Migrate),
@@ -371,9 +370,12 @@ impl Connection {
             .map_or(Ok(Begun::Replied), |change| later(Task::Control(ControlRequest::Configure(change))))
     }
 
-    /// The connection's quorums, and a time by which all its buffered requests had arrived.
+    /// The connection's quorums, and the time from which a strong read at a replica must see all writes.
     pub(super) fn consistency(&self, now: Now) -> (Consistency, u64) {
-        (self.session.consistency(), self.input_since_ns.unwrap_or(now.mono_ns))
+        (
+            self.session.consistency(),
+            self.copy_reads.fresh_since_ns(self.input_since_ns.unwrap_or(now.mono_ns)),
+        )
     }
 
     /// While a request is parked, starts the probes that the later reads will need at a replica.

@@ -23,6 +23,7 @@ use carousel_wal::transactions::TransactionId;
 
 use super::batch::Batch;
 use super::bounds::grow;
+use super::copy_reads::CopyReads;
 use super::dismissal::{self, unless_dismissed};
 use super::flush::FlushMemory;
 use super::input::Input;
@@ -197,6 +198,7 @@ pub(super) struct Connection {
     pub(super) input_since_ns: Option<u64>,
     /// Its last batch has published to other nodes.
     pub(super) is_publisher: bool,
+    pub(super) copy_reads: CopyReads,
     /// For `WAIT`, in a cluster.
     pub(super) written: WrittenSlots,
     pub(super) placement: Placement,
@@ -235,6 +237,7 @@ impl Connection {
             lacks_map: false,
             input_since_ns: None,
             is_publisher: false,
+            copy_reads: CopyReads::default(),
             written: WrittenSlots::default(),
             placement: Placement::default(),
             departure: None,

@@ -92,11 +92,10 @@ impl Connection {
         if self.session.is_proxy() && (writes || matches!(task, Task::RemoteExec(_))) {
             // Only a blocking command is sure to stay with its keys.
             match task {
-                Task::Block(..) => command
-                    .slots()
-                    .into_iter()
-                    .for_each(|slot| self.written.note_relayed(&self.handle.node, Some(slot))),
-                _ => self.written.note_relayed(&self.handle.node, None),
+                Task::Block(..) => {
+                    command.slots().into_iter().for_each(|slot| self.note_relayed_write(Some(slot)))
+                }
+                _ => self.note_relayed_write(None),
             }
         }
         let forwarded = matches!(task, Task::Exec(_) | Task::Script(_)).then(forwarded_by_thread);
@@ -157,9 +156,7 @@ impl Connection {
                 )
                 .await
                 {
-                    Err(Failure::Refused(refusal))
-                        if self.session.is_on_replica_port() && refusal.is_transient() =>
-                    {
+                    Err(Failure::Refused(refusal)) if self.relays_after(&refusal) => {
                         timed(alone(self.read_at_primary(command, slot, input).await))
                     }
                     executed => executed?,

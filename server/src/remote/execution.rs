@@ -13,7 +13,7 @@ use carousel_relay::{Options, Receiver, Requests, Results, Status, not_served};
 use carousel_runtime::{current, turns};
 use carousel_shard::command::{Caller, Scope, User};
 use carousel_shard::distributed::Blob;
-use carousel_shard::{CommitWait, Refusal, Request};
+use carousel_shard::{CommitWait, Consistency, Refusal, Request};
 
 use super::serve::{WAIT_NS_MAX, refusal_of_node};
 use crate::execute::blocking::{AT_ONCE_NS, sleep_until};
@@ -58,6 +58,13 @@ pub(super) fn caller_of(
 pub(super) fn commands_of(requests: &Requests, index: usize) -> impl Iterator<Item = Seen<'_>> {
     let Request { spec, argv, database, .. } = requests.get(index);
     std::iter::once((spec, argv, database)).chain(requests.queued(index).iter().map(seen))
+}
+
+/// The quorum that a request's client has chosen.
+#[inline]
+fn terms_of<'a>(requests: &Requests, index: usize) -> Terms<'a> {
+    let consistency = Consistency { write_quorum: requests.write_quorum(index), ..Consistency::default() };
+    Terms { consistency: (consistency, 0), ..Terms::default() }
 }
 
 /// The digests by which a request names scripts.
@@ -201,8 +208,10 @@ impl Execution {
     fn execute_plain(&mut self, handle: &ShardHandle) -> bool {
         let Self { shard, receiver, requests, observer, results, now, .. } = self;
         let (request, start) = (requests.get(self.next), results.out.len());
-        let terms =
-            Terms { stamp: may_write(request.spec).then_some(&mut receiver.stamp), ..Terms::default() };
+        let terms = Terms {
+            stamp: may_write(request.spec).then_some(&mut receiver.stamp),
+            ..terms_of(requests, self.next)
+        };
         let needs_more = requests.has_options(self.next)
             || is_script(request.spec)
             || handle.settings().has_hard_output_limit;
@@ -286,7 +295,8 @@ impl Execution {
             }
         }
         let executed = loop {
-            let terms = Terms { stamp: writes.then_some(&mut *stamp), waiter, ..Terms::default() };
+            let terms =
+                Terms { stamp: writes.then_some(&mut *stamp), waiter, ..terms_of(requests, self.next) };
             let executed = enter(handle, *now, *shard, request, writes)
                 .and_then(|mut shard| attempt(&mut shard, *now, request, terms, results));
             if executed.as_ref().is_err_and(Refusal::waits) && now.mono_ns < until_ns {
@@ -315,7 +325,7 @@ impl Execution {
                 for (other, wait) in waits {
                     // Only a node without other members lets a request reach another shard.
                     if other == *shard {
-                        results.wait_for(wait);
+                        results.wait_for(wait.at_least(requests.write_quorum(self.next)));
                     } else if let Err(unknown) = handle.released(&[(other, wait)]).await {
                         results.out.splice(start.., unknown);
                     }

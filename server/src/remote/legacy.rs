@@ -148,7 +148,7 @@ async fn send_batch(
             Err(Lost { is_uncertain: false })
         } else if is_plain(&first) {
             let mut encoded = Vec::new();
-            part.iter().for_each(|(request, _)| encode(&mut encoded, *request, None));
+            part.iter().for_each(|(request, _)| encode(&mut encoded, *request, None, None));
             send(Call::OldPipeline(Blob(encoded))).await
         } else {
             let Options { queued, watched, user, .. } = options.clone();
@@ -299,6 +299,7 @@ async fn execute_run(handle: &Rc<ShardHandle>, run: Run, mut stamp: Stamp) -> De
     encode(
         &mut encoded,
         caller.request(command.spec, slot, command.argv()),
+        None,
         Some(&Options { queued, watched, user, ..Options::default() }),
     );
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes.trim_ascii_end()).into_owned();

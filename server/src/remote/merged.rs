@@ -76,18 +76,18 @@ impl Proxy {
             several => several.iter().flat_map(|member| member.commands.clone()).collect(),
         };
         let transaction = Transaction::new(commands, Vec::new(), caller.version);
-        let Ended { outcome, aborts_exec, observed } =
+        let Ended { outcome, aborts_exec, observed, slots } =
             self.coordinate(&(caller, Observer::default()), transaction, None, waited_ns).await;
         let is_executed = matches!(outcome, Outcome::Executed(_));
         match outcome {
             outcome if members.len() == 1 => {
-                _ = members.swap_remove(0).reply.send(Ended { outcome, aborts_exec, observed })
+                _ = members.swap_remove(0).reply.send(Ended { outcome, aborts_exec, observed, slots })
             }
             Outcome::Executed(replies) => {
                 let mut results = replies.into_iter().zip(observed);
                 for Member { commands, reply, .. } in members {
                     let (replies, observed) = results.by_ref().take(commands.len()).unzip();
-                    let _ = reply.send(Ended { outcome: Outcome::Executed(replies), aborts_exec, observed });
+                    let _ = reply.send(Ended { aborts_exec, observed, ..Outcome::Executed(replies).into() });
                 }
             }
             Outcome::Unknown(text) => {

@@ -76,6 +76,8 @@ pub(super) enum Call {
     },
     /// Asks for the keys of each database in the slots that the node leads. The response is `KeyCounts`.
     KeyCounts(super::key_counts::Freshness),
+    /// As `Settle`, but a slot's receipts count only once so many copies have them.
+    SettleOnCopies(Vec<Inquiry>, u8),
 }
 
 /// Which copies of a slot are counted.

@@ -15,7 +15,7 @@
 //! | `search_dialect` | the default dialect of queries, and `FT.CONFIG` |
 //! | `nodes` | commands that every node executes, such as `PUBLISH` |
 //! | `relocation` | moves the keys of a database that changes its mode |
-//! | `replicas` | `WAIT` and `WAITAOF` |
+//! | `replicas` | `WAIT`, `WAITAOF` and a connection's own W |
 //! | `tracking` | client-side caching |
 //! | `link`, `message`, `serve` | how a call travels, and its execution |
 //! | `legacy` | the calls of peer protocols 4 and 5 |
@@ -62,7 +62,7 @@ use self::link::Link;
 pub(crate) use self::message::Copies;
 use self::message::{Call, Response};
 pub(crate) use self::relay::{Attached, Relay, describe};
-pub(crate) use self::replicas::ReplicaPolls;
+pub(crate) use self::replicas::{QuorumCheck, ReplicaPolls};
 use self::serve::Origin;
 pub(crate) use self::serve::refusal_of_node;
 pub(crate) use self::transaction::RemoteWatch;

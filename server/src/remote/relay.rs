@@ -270,7 +270,10 @@ impl Relay {
                     if needs_sources { sources_of(handle, &batch.requests) } else { BTreeMap::new() };
                 call(id, target, Call::Batch(Relayed { batch, sources, wanted: wanted(handle) }))
             }
-            Action::Settle { call: id, target, inquiries } => call(id, target, Call::Settle(inquiries)),
+            Action::Settle { call: id, target, inquiries, write_quorum } => match write_quorum {
+                None => call(id, target, Call::Settle(inquiries)),
+                Some(copies) => call(id, target, Call::SettleOnCopies(inquiries, copies)),
+            },
             Action::Run { id, request } => {
                 self.run(Requests::decode(request)).map(move |reply| Event::Finished(id, reply)).boxed_local()
             }
@@ -307,7 +310,9 @@ impl Relay {
                 },
             );
         match caller_of(&proxy.handle, request, &options) {
-            Ok(caller) => proxy.execute_across((caller, observer), (command, options), is_gone).boxed_local(),
+            Ok(caller) => proxy
+                .execute_across((caller, observer), command, options, requests.write_quorum(0), is_gone)
+                .boxed_local(),
             Err(refusal) => ready(error_reply(&refusal.into_text())).boxed_local(),
         }
     }

@@ -1,21 +1,23 @@
-//! `WAIT` and `WAITAOF` on the proxy port. The primaries of the written slots count the copies.
+//! `WAIT`, `WAITAOF` and a connection's own W, for relayed writes. The primaries of the written slots count the copies.
 //!
 //! The client's writes are committed by then, so every later primary has them too. The wait therefore outlasts moves and failovers.
-//! The exception is a recovery without a quorum, as at W = 1. After one, no copy counts.
+//! The exception is a recovery without a quorum, as at W = 1, or any new primary after a write that was acknowledged before its
+//! commit. No copy counts then.
 
+use std::cell::Cell;
 use std::time::Duration;
 
 use carousel_cluster::SlotMask;
+use carousel_protocol::SlotId;
 use carousel_runtime::current;
 use carousel_shard::replication::progress::WriteMark;
 use carousel_shard::slot::Serve;
 use futures::future::try_join_all;
 
 use super::message::{Call, Copies, Response};
-use super::serve::Origin;
 use super::{PAUSE_MAX, Proxy};
 use crate::execute::session::syncs_always;
-use crate::worker::{ShardGuard, ShardHandle, WrittenSlots};
+use crate::worker::{ShardGuard, ShardHandle, WrittenSlots, either};
 
 /// Paces the checks of a slot's replicas.
 #[derive(Default)]
@@ -30,6 +32,45 @@ impl ReplicaPolls {
     pub(crate) async fn pause(&mut self) {
         current::sleep(Duration::from_micros((200 << self.0.min(7)).min(20_000))).await;
         self.0 += 1;
+    }
+}
+
+/// Holds back the reply to a write whose own steps wait only for the cluster's W, until its connection's W is met too.
+pub(crate) struct QuorumCheck<'a> {
+    proxy: &'a Proxy,
+    copies: usize,
+    written: WrittenSlots,
+}
+
+impl<'a> QuorumCheck<'a> {
+    /// Call this before the write. `None` if the commit will do.
+    pub(crate) fn begin(proxy: &'a Proxy, write_quorum: Option<u8>) -> Option<Self> {
+        let node = &proxy.handle.node;
+        let copies = write_quorum.map(usize::from).filter(|copies| *copies > node.map().write_quorum())?;
+        Some(Self { proxy, copies, written: WrittenSlots::before_relaying(node) })
+    }
+
+    /// Waits for the copies of the written slots, for at most `write-timeout`.
+    ///
+    /// # Errors
+    /// The text of the error that replaces the reply.
+    pub(crate) async fn confirm(mut self, slots: impl IntoIterator<Item = SlotId>) -> Result<(), String> {
+        let mut slots = slots.into_iter().peekable();
+        if slots.peek().is_none() {
+            return Ok(());
+        }
+        slots.for_each(|slot| self.written.note(Some(slot)));
+        let handle = &self.proxy.handle;
+        let holders = Cell::new(1);
+        let counting =
+            self.proxy.await_copies(&self.written, Copies::Replicas, self.copies - 1, |replicas| {
+                holders.set(1 + replicas)
+            });
+        either(Box::pin(counting), handle.time_out_after(handle.settings().commit_timeout_ns)).await;
+        if holders.get() >= self.copies {
+            return Ok(());
+        }
+        Err(format!("NOQUORUM {} of {} replicas hold the write, outcome unknown", holders.get(), self.copies))
     }
 }
 
@@ -83,13 +124,14 @@ impl Proxy {
     }
 }
 
-/// Answers an `AwaitCopies` call.
-pub(super) async fn serve(
+/// Waits until `wanted` copies have what these slots of this thread's shard have now, and returns their number. `None` if a slot
+/// has another primary, or once `is_over` says so.
+pub(super) async fn await_own_copies(
     handle: &ShardHandle,
     slots: &SlotMask,
     copies: Copies,
     wanted: usize,
-    mut origin: Origin,
+    mut is_over: impl FnMut() -> bool,
 ) -> Option<usize> {
     let marks = mark_writes(&handle.enter_own(), slots)?;
     if copies == Copies::SyncedPrimary {
@@ -100,7 +142,7 @@ pub(super) async fn serve(
         return (settings.appendonly && handle.sync_log(handle.id).await.is_ok()).then_some(1);
     }
     let (synced, mut polls) = (copies == Copies::SyncedReplicas, ReplicaPolls::default());
-    while origin.cancelled.try_recv().is_ok() && !origin.is_fenced.is_set() {
+    loop {
         let holders = handle
             .enter_own()
             .core
@@ -110,6 +152,9 @@ pub(super) async fn serve(
         if holders.count >= wanted {
             return Some(holders.count);
         }
+        if is_over() {
+            return None;
+        }
         if synced && polls.is_sync_due() {
             handle.enter_own().core.peers().ask_to_sync(&marks);
         }
@@ -117,7 +162,6 @@ pub(super) async fn serve(
         handle.enter_own().end_batch();
         polls.pause().await;
     }
-    None
 }
 
 /// The ends of the slots' writes so far. `None` unless this shard is the primary of them all.

@@ -10,12 +10,13 @@ use carousel_relay::not_served;
 use carousel_runtime::{clock, current};
 use carousel_shard::Refusal;
 use carousel_shard::distributed::{Answer, Blob, Delivery, Step, StepContext, Undelivered};
-use carousel_shard::receipts::{Inquiry, Stamp};
+use carousel_shard::receipts::{Inquiry, Settled, Stamp};
 use carousel_shard::slot_list::{Found, Listed};
 use futures::channel::oneshot;
 
 use super::blocking::{await_offer, execute_blocking};
-use super::message::{Call, Command, Response, Stepped};
+use super::message::{Call, Command, Copies, Response, Stepped};
+use super::replicas::await_own_copies;
 use crate::execute::observe::note_flush;
 use crate::execute::{CANNOT_SAVE, error_reply};
 use crate::worker::{ShardHandle, waits_on};
@@ -33,7 +34,7 @@ pub(super) struct Origin {
     pub(super) cancelled: oneshot::Receiver<()>,
 }
 
-pub(super) async fn execute(handle: Rc<ShardHandle>, call: Call, origin: Origin) -> Response {
+pub(super) async fn execute(handle: Rc<ShardHandle>, call: Call, mut origin: Origin) -> Response {
     handle.refresh_settings();
     let (ticket, call) = match call {
         Call::Ticketed(ticket, call) => (Some(ticket), *call),
@@ -55,10 +56,14 @@ pub(super) async fn execute(handle: Rc<ShardHandle>, call: Call, origin: Origin)
             Response::One(Box::pin(execute_blocking(&handle, (command, timeout_ms), stamp(), origin)).await)
         }
         Call::AwaitCopies { slots, copies, wanted } => {
-            Response::Copies(Box::pin(super::replicas::serve(&handle, &slots, copies, wanted, origin)).await)
+            let is_over = || origin.cancelled.try_recv().is_err() || origin.is_fenced.is_set();
+            Response::Copies(Box::pin(await_own_copies(&handle, &slots, copies, wanted, is_over)).await)
         }
         Call::Changes(cursor) => Box::pin(super::tracking::serve(&handle, cursor)).await,
-        Call::Settle(inquiries) => Box::pin(settle(&handle, &inquiries)).await,
+        Call::Settle(inquiries) => Response::Settled(Box::pin(settle(&handle, &inquiries, None)).await),
+        Call::SettleOnCopies(inquiries, copies) => {
+            Response::Settled(Box::pin(settle(&handle, &inquiries, Some(copies))).await)
+        }
         Call::List { command, slots } => Box::pin(list(&handle, command, slots, stamp())).await,
         Call::Search(search) => Box::pin(super::search::serve(&handle, *search)).await,
         Call::Node(Command(command, version)) => {
@@ -209,7 +214,12 @@ async fn list(
     }
 }
 
-async fn settle(handle: &ShardHandle, inquiries: &[Inquiry]) -> Response {
+/// The committed receipts for each inquiry. The sender asks again after `None`.
+async fn settle(
+    handle: &ShardHandle,
+    inquiries: &[Inquiry],
+    write_quorum: Option<u8>,
+) -> Vec<Option<Settled>> {
     let (asked, mut since, mut confirmed) = (handle.now(), None, Vec::new());
     let answers = handle.enter_own().core.settle(asked, inquiries);
     for answer in answers {
@@ -222,7 +232,19 @@ async fn settle(handle: &ShardHandle, inquiries: &[Inquiry]) -> Response {
             _ => None,
         });
     }
+    if let Some(replicas) = write_quorum.map(|copies| usize::from(copies).saturating_sub(1)) {
+        let until_ns = handle.now().mono_ns + WAIT_NS_MAX;
+        for (inquiry, answer) in inquiries.iter().zip(&mut confirmed) {
+            let slots = [inquiry.slot].into_iter().collect();
+            let is_over = || handle.now().mono_ns > until_ns;
+            if answer.as_ref().is_some_and(|settled| !settled.replies.is_empty())
+                && await_own_copies(handle, &slots, Copies::Replicas, replicas, is_over).await.is_none()
+            {
+                *answer = None;
+            }
+        }
+    }
     let waited_ns = handle.now().mono_ns - asked.mono_ns;
     confirmed.iter_mut().flatten().for_each(|settled| settled.covered_ns += waited_ns);
-    Response::Settled(confirmed)
+    confirmed
 }

@@ -25,6 +25,7 @@ use futures::stream::{FuturesUnordered, StreamExt as _};
 
 use super::Proxy;
 use super::message::{Call, Response, Stepped};
+use super::replicas::QuorumCheck;
 use crate::execute::copies::{Fetch, MIXES_DATABASES, Tentative, compute, count_copies};
 use crate::execute::exec::aborted_because;
 use crate::execute::observe::{Observer, seen};
@@ -71,11 +72,13 @@ pub(super) struct Ended {
     pub(super) aborts_exec: bool,
     /// For each command that was executed: its nanoseconds, and the report on the commands inside it.
     pub(super) observed: Vec<(u64, Report)>,
+    /// The slots that have taken part, unless it was merged with other transactions.
+    pub(super) slots: Vec<SlotId>,
 }
 
 impl From<Outcome> for Ended {
     fn from(outcome: Outcome) -> Self {
-        Self { outcome, aborts_exec: false, observed: Vec::new() }
+        Self { outcome, aborts_exec: false, observed: Vec::new(), slots: Vec::new() }
     }
 }
 
@@ -178,7 +181,9 @@ impl Proxy {
     pub(super) async fn execute_across(
         self: Rc<Self>,
         client: (Caller, Observer),
-        (command, options): (OwnedCommand, Options),
+        command: OwnedCommand,
+        options: Options,
+        write_quorum: Option<u8>,
         is_gone: Option<IsGone>,
     ) -> Vec<u8> {
         let ((caller, observer), handle, is_exec) =
@@ -200,18 +205,24 @@ impl Proxy {
                 _ => {}
             }
         }
-        let Ended { outcome, aborts_exec, observed } = if commands
+        let quorum_check = QuorumCheck::begin(&self, write_quorum);
+        let Ended { mut outcome, aborts_exec, observed, slots } = if commands
             .iter()
             .any(|one| one.database.home().is_some())
             || watched.iter().any(Check::is_unsharded)
         {
             Outcome::Refused(MIXES_DATABASES.into()).into()
-        } else if watched.is_empty() && is_gone.is_none() {
+        } else if watched.is_empty() && is_gone.is_none() && quorum_check.is_none() {
             self.coordinate_merged(&client, commands.to_vec()).await
         } else {
             self.coordinate(&client, Transaction::new(commands.to_vec(), watched, caller.version), is_gone, 0)
                 .await
         };
+        if let (Outcome::Executed(_), Some(check)) = (&outcome, quorum_check)
+            && let Err(text) = check.confirm(slots).await
+        {
+            outcome = Outcome::Unknown(text);
+        }
         let (mut out, spent_ns) = (Vec::new(), observed.iter().map(|(ns, _)| ns).sum());
         match outcome {
             Outcome::Executed(replies) => {
@@ -292,8 +303,9 @@ impl Proxy {
                 super::nodes::publish_without_waiting(handle, message);
             }
             count_copies(handle, task.coordinator.commands(), task.coordinator.carried_bytes());
+            let slots = notes.spent_ns.keys().copied().collect();
             let observed = notes.divide(task.coordinator.commands(), tentative.commands);
-            let _ = reply.send(Ended { outcome, aborts_exec: notes.aborts_exec, observed });
+            let _ = reply.send(Ended { outcome, aborts_exec: notes.aborts_exec, observed, slots });
             this.drive(&mut task, &mut notes).await;
         });
         outcome.await.unwrap_or_else(|_| Outcome::Unknown(SHUTTING_DOWN.into()).into())

@@ -2,7 +2,7 @@
 
 use carousel_cluster::SlotMask;
 use carousel_node::NodeView;
-use carousel_protocol::SlotId;
+use carousel_protocol::{Epoch, SlotId};
 use carousel_shard::Shard;
 use carousel_shard::replication::progress::WriteMark;
 
@@ -14,11 +14,18 @@ pub(crate) struct WrittenSlots {
     is_all: bool,
     /// Of relayed writes: the map's [loss mark](carousel_node::MapView::loss_mark) before the first one.
     loss_mark: Option<u64>,
+    /// Of relayed writes that may be acknowledged before their commit: the cluster's last epoch before the first one.
+    uncommitted_since: Option<Epoch>,
     /// Relayed writes have been waited for. They count until the next one.
     is_awaited: bool,
 }
 
 impl WrittenSlots {
+    /// No slots yet, for writes that are about to be relayed.
+    pub(crate) fn before_relaying(node: &NodeView) -> Self {
+        Self { loss_mark: Some(node.map().loss_mark()), ..Self::default() }
+    }
+
     /// Notes a write to one slot, or with `None` to all.
     #[inline]
     pub(crate) fn note(&mut self, slot: Option<SlotId>) {
@@ -30,9 +37,14 @@ impl WrittenSlots {
 
     /// As [`Self::note`], for a write that is about to be relayed.
     #[inline]
-    pub(crate) fn note_relayed(&mut self, node: &NodeView, slot: Option<SlotId>) {
+    pub(crate) fn note_relayed(&mut self, node: &NodeView, slot: Option<SlotId>, write_quorum: Option<u8>) {
         if self.is_awaited || self.loss_mark.is_none() {
-            *self = Self { loss_mark: Some(node.map().loss_mark()), ..Self::default() };
+            *self = Self::before_relaying(node);
+        }
+        if write_quorum.is_some_and(|own| {
+            self.uncommitted_since.is_none() && usize::from(own) < node.map().write_quorum()
+        }) {
+            self.uncommitted_since = Some(node.map().state.last_epoch);
         }
         self.note(slot);
     }
@@ -47,7 +59,11 @@ impl WrittenSlots {
     }
 
     pub(crate) fn may_be_lost(&self, node: &NodeView) -> bool {
-        self.loss_mark.is_some_and(|mark| mark != node.map().loss_mark())
+        let map = node.map();
+        let has_new_primary =
+            |since| self.to_mask().iter().any(|slot| map.run_of(slot).is_some_and(|run| run.epoch > since));
+        self.loss_mark.is_some_and(|mark| mark != map.loss_mark())
+            || self.uncommitted_since.is_some_and(has_new_primary)
     }
 
     pub(crate) fn to_mask(&self) -> SlotMask {

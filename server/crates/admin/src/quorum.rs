@@ -1,21 +1,21 @@
 //! `CLIENT QUORUM [W n] [R n]`: one connection's write and read quorums.
 
+use carousel_cluster::config::Feature;
 use carousel_commands::subcommand::syntax_error;
 use carousel_node::NodeView;
 use carousel_node::clients::session::Session;
 use carousel_protocol::resp::number::parse_i64;
 use carousel_protocol::resp::{Argv, ReplyWriter};
-use carousel_shard::replication::quorum::effective;
 
 pub(super) fn quorum(argv: Argv<'_>, session: &mut Session, node: &NodeView, reply: &mut ReplyWriter<'_>) {
     let map = node.map();
     let copies = map.state.copies_wanted().max(1);
     let (mut write, mut read) = (session.write_quorum, session.read_quorum);
     if argv.len() == 2 {
-        let read = session.consistency().read_quorum;
+        let read = read.or(session.consistency().read_quorum.map(|default| default.min(copies as u8)));
         reply.map(2);
         reply.bulk(b"w");
-        reply.integer(write.map_or(effective(map.state.write_quorum, copies), usize::from) as i64);
+        reply.integer(write.map_or(map.write_quorum(), usize::from) as i64);
         reply.bulk(b"r");
         return reply.integer(read.map_or(map.state.read_quorum_of(copies), usize::from) as i64);
     }
@@ -33,8 +33,11 @@ pub(super) fn quorum(argv: Argv<'_>, session: &mut Session, node: &NodeView, rep
                 .error(&format!("ERR {name} must be DEFAULT or from 1 to the number of copies ({copies})"));
         }
     }
-    if session.is_proxy() && write.is_some() {
-        return reply.error("ERR CLIENT QUORUM W is not available on the proxy port");
+    if session.is_proxy()
+        && write.is_some()
+        && let Err(error) = map.state.require(Feature::RelayedQuorum)
+    {
+        return reply.error(&format!("ERR {error}"));
     }
     (session.write_quorum, session.read_quorum) = (write, read);
     reply.ok();

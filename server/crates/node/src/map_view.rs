@@ -153,6 +153,14 @@ impl MapView {
         *self.loss_mark.get_or_init(|| self.state.losses.iter().map(|(_, epoch)| epoch.0).sum())
     }
 
+    /// The cluster's W, as far as it has the nodes for that.
+    pub fn write_quorum(&self) -> usize {
+        carousel_shard::replication::quorum::effective(
+            self.state.write_quorum,
+            self.state.copies_wanted().max(1),
+        )
+    }
+
     /// The member of that id.
     pub fn member(&self, id: NodeId) -> Option<&Member> {
         self.state.members.get(&id)

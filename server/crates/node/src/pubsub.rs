@@ -50,7 +50,9 @@ impl MapView {
     pub fn serves_channels(&self, slot: SlotId, client: &Client) -> bool {
         match self.run_of(slot) {
             _ if client.is_proxy() => true,
-            Some(run) => run.primary() == self.me || client.mode.is_readonly() && run.replicas.contains(&self.me),
+            Some(run) => {
+                run.primary() == self.me || client.mode.is_readonly() && run.replicas.contains(&self.me)
+            }
             None => !self.joined() && !self.has_left(),
         }
     }

@@ -45,6 +45,8 @@ pub struct Traits {
     pub has_sequel: bool,
     /// The number of an `EXEC`'s commands.
     pub queued: u32,
+    /// Its reply waits for so many copies, in place of the cluster's W.
+    pub write_quorum: Option<u8>,
 }
 
 impl Traits {

@@ -14,6 +14,8 @@ pub(crate) struct Doubt {
     pub(crate) inquiry: Option<Inquiry>,
     /// The number of the last one that writes.
     pub(crate) last_write: Option<u64>,
+    /// The highest W that one of them asks for.
+    pub(crate) write_quorum: Option<u8>,
     /// When the first was sent, monotonic.
     pub(crate) sent_ns: u64,
     /// When its timeout began.

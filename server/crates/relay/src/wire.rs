@@ -4,7 +4,8 @@
 //! |---|---|---|---|---|
 //! | 2 | slot | | 1 | [`Status`] |
 //! | 2 | database | | 4 | length |
-//! | 1 | 1: RESP3; 2: counts as a use; 4: unsharded; 8: has options | | | the reply, or the text of a refusal |
+//! | 1 | 1: RESP3; 2: counts as a use; 4: unsharded; 8: has options; 16: has a W | | | the reply, or the text of a refusal |
+//! | 0 or 1 | the client's own W | | | |
 //! | 4 | number of arguments | | | |
 //! | 4 each | their lengths; then their bytes | | | |
 //!
@@ -25,6 +26,7 @@ const RESP3: u8 = 1;
 const COUNTS_AS_USE: u8 = 2;
 const UNSHARDED: u8 = 4;
 const HAS_OPTIONS: u8 = 8;
+const HAS_WRITE_QUORUM: u8 = 16;
 pub(crate) const RESULT_HEADER_BYTES: usize = 5;
 
 /// Requests of one client for one shard.
@@ -66,7 +68,7 @@ pub struct Options {
 }
 
 /// Appends a request.
-pub fn encode(out: &mut Vec<u8>, request: Request<'_>, options: Option<&Options>) {
+pub fn encode(out: &mut Vec<u8>, request: Request<'_>, write_quorum: Option<u8>, options: Option<&Options>) {
     let Request { slot, argv, database, version, counts_as_use, .. } = request;
     let flag = |is_set: bool, bit: u8| if is_set { bit } else { 0 };
     out.reserve(16 + 4 * argv.len() + argv.parts().0.len());
@@ -76,8 +78,12 @@ pub fn encode(out: &mut Vec<u8>, request: Request<'_>, options: Option<&Options>
         flag(version == Version::Resp3, RESP3)
             | flag(counts_as_use, COUNTS_AS_USE)
             | flag(database.home().is_some(), UNSHARDED)
-            | flag(options.is_some(), HAS_OPTIONS),
+            | flag(options.is_some(), HAS_OPTIONS)
+            | flag(write_quorum.is_some(), HAS_WRITE_QUORUM),
     );
+    if let Some(copies) = write_quorum {
+        out.push(copies);
+    }
     out.extend_from_slice(&(argv.len() as u32).to_le_bytes());
     argv.iter().for_each(|arg| out.extend_from_slice(&(arg.len() as u32).to_le_bytes()));
     argv.iter().for_each(|arg| out.extend_from_slice(arg));
@@ -86,7 +92,12 @@ pub fn encode(out: &mut Vec<u8>, request: Request<'_>, options: Option<&Options>
     out.extend_from_slice(&(options.queued.len() as u32).to_le_bytes());
     for command in &options.queued {
         let OwnedCommand { spec, database, counts_as_use, .. } = *command;
-        encode(out, Request { spec, argv: command.argv(), database, counts_as_use, slot, version }, None);
+        encode(
+            out,
+            Request { spec, argv: command.argv(), database, counts_as_use, slot, version },
+            None,
+            None,
+        );
     }
 }
 
@@ -102,6 +113,7 @@ struct Decoded {
     slot: SlotId,
     database: Database,
     flags: u8,
+    write_quorum: Option<u8>,
     bytes: Range<usize>,
     args: Range<usize>,
     options: Option<Box<Options>>,
@@ -111,7 +123,10 @@ impl Decoded {
     fn read(all: &[u8], rest: &mut &[u8], args: &mut Vec<ArgRange>) -> Option<Self> {
         let slot = SlotId::new(u16::from_le_bytes(take(rest)?))?;
         let database = Database::new(u16::from_le_bytes(take(rest)?))?;
-        let ([flags], first, mut end) = (take(rest)?, args.len(), 0_u32);
+        let [flags] = take(rest)?;
+        let write_quorum = if flags & HAS_WRITE_QUORUM == 0 { None } else { Some(*rest.split_off_first()?) };
+        let first = args.len();
+        let mut end = 0_u32;
         for _ in 0..u32::from_le_bytes(take(rest)?) {
             let start = end;
             end = end.checked_add(u32::from_le_bytes(take(rest)?))?;
@@ -126,6 +141,7 @@ impl Decoded {
             slot,
             database,
             flags,
+            write_quorum,
             bytes: start..start + end as usize,
             args: first..args.len(),
             options: None,
@@ -175,6 +191,12 @@ impl Requests {
     #[inline]
     pub fn get(&self, index: usize) -> Request<'_> {
         self.list[index].request(&self.bytes, &self.args)
+    }
+
+    /// Its client's own W, if it writes.
+    #[inline]
+    pub fn write_quorum(&self, index: usize) -> Option<u8> {
+        self.list[index].write_quorum
     }
 
     /// Whether it has options.

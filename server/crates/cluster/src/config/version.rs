@@ -77,6 +77,8 @@ pub enum Feature {
     FreeSpace,
     /// Sessions that outlive a flush.
     NoFlush,
+    /// A connection's own W in relayed requests.
+    RelayedQuorum,
 }
 
 impl Feature {
@@ -103,7 +105,7 @@ impl Feature {
             | Self::Memory
             | Self::SearchOptions => 6,
             Self::KeyCounts | Self::Outcomes | Self::Pacing | Self::Relocation | Self::DatabaseRules => 7,
-            Self::Rewinds | Self::FreeSpace | Self::NoFlush => 8,
+            Self::Rewinds | Self::FreeSpace | Self::NoFlush | Self::RelayedQuorum => 8,
         }
     }
 
@@ -133,6 +135,7 @@ impl Feature {
             Self::Rewinds => "Rewinds of diverged copies",
             Self::FreeSpace => "Reports of free space",
             Self::NoFlush => "Sessions with NOFLUSH",
+            Self::RelayedQuorum => "Relayed writes with CLIENT QUORUM W",
             Self::Lanes => "Shared connections",
             Self::Timelines => "Timelines",
             Self::Memory => "Eviction budgets",

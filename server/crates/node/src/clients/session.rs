@@ -61,6 +61,8 @@ pub struct Session {
     port: Port,
     /// The kind of the cluster in the map by which its requests are planned.
     is_cluster_standalone: bool,
+    /// The R of that map, but at least the 2 that makes a read strong.
+    strong_read_quorum: u8,
     /// The node has no proxy port.
     has_only_cluster_clients: bool,
 }
@@ -114,6 +116,7 @@ impl Session {
             id: client.id,
             port,
             is_cluster_standalone: false,
+            strong_read_quorum: 2,
             has_only_cluster_clients: !settings.has_proxy_port(),
             write_quorum: None,
             read_quorum: None,
@@ -137,9 +140,10 @@ impl Session {
         }
     }
 
-    /// Takes the cluster's mode.
-    pub fn set_standalone(&mut self, is_standalone: bool) {
+    /// Takes the cluster's mode and its R from a new map.
+    pub fn follow_cluster(&mut self, is_standalone: bool, read_quorum: usize) {
         self.is_cluster_standalone = is_standalone;
+        self.strong_read_quorum = read_quorum.max(2) as u8;
     }
 
     /// Makes it a client of this shard's own port.
@@ -183,15 +187,25 @@ impl Session {
     /// The quorums of its requests.
     #[inline]
     pub fn consistency(&self) -> Consistency {
+        let is_readonly = self.client.mode.is_readonly();
+        let default_read_quorum = match self.port {
+            _ if !is_readonly => None,
+            Port::Replica => Some(1),
+            // Some clients send `READONLY` on every connection, and expect one server.
+            Port::Client | Port::Proxy => self.is_proxy().then_some(self.strong_read_quorum),
+        };
         Consistency {
             write_quorum: self.write_quorum,
-            read_quorum: self
-                .read_quorum
-                .or((self.is_on_replica_port() && self.client.mode.is_readonly()).then_some(1)),
+            read_quorum: self.read_quorum.or(default_read_quorum),
             // A replica sends no invalidations, so a client that caches keys reads at the primary.
-            reads_at_replicas: (self.client.mode.is_readonly() || self.is_on_replica_port())
-                && self.tracking.is_none(),
+            reads_at_replicas: (is_readonly || self.is_on_replica_port()) && self.tracking.is_none(),
         }
+    }
+
+    /// Whether its reads try this node's copies before they are relayed.
+    #[inline]
+    pub fn reads_copies(&self) -> bool {
+        self.is_on_replica_port() || self.client.mode.is_readonly() && self.is_proxy()
     }
 
     /// Whether it is a cluster client. On the replica port those send `READONLY`, and the clients of a Sentinel do not.

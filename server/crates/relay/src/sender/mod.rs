@@ -68,7 +68,9 @@ pub enum Action {
     /// Send a batch, and call [`Sender::on_results`] or [`Sender::on_lost`]. See [`Traits::needs_sources`].
     Send { call: CallId, target: Target, batch: Batch, needs_sources: bool },
     /// Ask for receipts, and call [`Sender::on_settled`] or [`Sender::on_lost`].
-    Settle { call: CallId, target: Target, inquiries: Vec<Inquiry> },
+    ///
+    /// A receipt proves only the cluster's W. With a `write_quorum`, it counts once so many copies have it.
+    Settle { call: CallId, target: Target, inquiries: Vec<Inquiry>, write_quorum: Option<u8> },
     /// Execute an encoded request that has not exactly one slot, and call [`Sender::on_finished`].
     Run { id: RequestId, request: Vec<u8> },
     /// Execute the [sequel](Traits::has_sequel) of a request with this reply, and call [`Sender::on_finished`].
@@ -240,7 +242,7 @@ impl Sender {
         options: Option<&Options>,
     ) -> RequestId {
         let start = self.dropped_bytes + self.encoded.len();
-        encode(&mut self.encoded, request, options);
+        encode(&mut self.encoded, request, traits.write_quorum, options);
         let bytes = start..self.dropped_bytes + self.encoded.len();
         if matches!(reach, Reach::Slots(_)) {
             self.several_end = self.first + self.entries.len() + 1;

@@ -66,12 +66,13 @@ impl Sender {
         let doubt = self.doubts.entry(slot).or_insert_with(|| {
             let run = routes.receipts_by.as_ref().and_then(|state| state.slots.run_of(slot));
             let inquiry = run.map(|run| Inquiry { slot, epoch: run.epoch, first: ticket, count: 0 });
-            Doubt { inquiry, last_write: None, sent_ns, since_ns, was_asked: false }
+            Doubt { inquiry, last_write: None, write_quorum: None, sent_ns, since_ns, was_asked: false }
         });
         if let Some(inquiry) = &mut doubt.inquiry {
             inquiry.count = ticket.number - inquiry.first.number + 1 + u64::from(entry.traits.queued);
         }
         doubt.last_write = doubt.last_write.max(entry.traits.writes.then_some(ticket.number));
+        doubt.write_quorum = doubt.write_quorum.max(entry.traits.write_quorum);
         self.is_draining = true;
     }
 

@@ -117,16 +117,18 @@ impl Sender {
                 routes.target(slot),
             ) {
                 (None, _) => ended.push((slot, None)),
-                (Some(inquiry), Ok(target)) => by_target.entry(target).or_default().push(inquiry.clone()),
+                (Some(inquiry), Ok(target)) => {
+                    by_target.entry((target, doubt.write_quorum)).or_default().push(inquiry.clone())
+                }
                 (Some(_), Err(_)) => self.is_pause_due = true,
             }
         }
         self.end_doubts(time, ended);
         self.is_draining = !self.doubts.is_empty();
-        for (target, inquiries) in by_target {
+        for ((target, write_quorum), inquiries) in by_target {
             let call =
                 self.add_call(target, Content::Inquiries(inquiries.iter().map(|one| one.slot).collect()));
-            actions.push(Action::Settle { call, target, inquiries });
+            actions.push(Action::Settle { call, target, inquiries, write_quorum });
         }
     }
 

@@ -249,7 +249,7 @@ impl World {
                     self.bank.tally.add("batches behind others", batch.follows());
                     self.send_call((index, call), (target, requests.get(0).slot), Call::Batch(batch));
                 }
-                Action::Settle { call, target, inquiries } => {
+                Action::Settle { call, target, inquiries, .. } => {
                     self.send_call((index, call), (target, inquiries[0].slot), Call::Settle(inquiries))
                 }
                 Action::Abandon(target) => self.abandon_target(index, target),

@@ -1,0 +1,100 @@
+//! Reads from this node's copies, for a connection that relays its other requests: on the replica port, or after `READONLY`.
+
+use std::cell::Cell;
+
+use carousel_commands::Now;
+use carousel_protocol::SlotId;
+use carousel_protocol::command_table::{CommandSpec, Flags, Place};
+use carousel_protocol::resp::Argv;
+use carousel_relay::{Options, Reach, Traits};
+use carousel_shard::Refusal;
+use carousel_shard::command::{OwnedCommand, Scope};
+
+use super::input::Input;
+use super::request::Flow;
+use super::serve::Connection;
+use crate::plan::reads_unnamed_keys;
+
+/// Keeps a pipeline's order between strong reads at a copy and requests at the primary.
+///
+/// One probe of the primary serves all reads that had arrived by then. But a read that follows a relayed request must also see what
+/// that has written or seen, and so needs a later probe.
+#[derive(Default)]
+pub(super) struct CopyReads {
+    /// When the first read after the last relayed request was free to run.
+    resumed_ns: Cell<Option<u64>>,
+}
+
+impl CopyReads {
+    /// A request goes to a primary.
+    #[inline]
+    pub(super) fn interrupt(&self) {
+        self.resumed_ns.set(None);
+    }
+
+    /// All such requests have ended.
+    fn resume(&self, now: Now) {
+        self.resumed_ns.update(|resumed_ns| resumed_ns.or(Some(now.mono_ns)));
+    }
+
+    /// The earliest time of a probe that serves a read.
+    #[inline]
+    pub(super) fn fresh_since_ns(&self, arrived_ns: u64) -> u64 {
+        self.resumed_ns.get().map_or(arrived_ns, |resumed_ns| resumed_ns.max(arrived_ns))
+    }
+}
+
+impl Connection {
+    /// Executes a read on this node's copy, or parks it. `None` if it is to be relayed to the primary.
+    pub(super) fn read_at_copy(
+        &mut self,
+        now: Now,
+        slot: SlotId,
+        spec: &'static CommandSpec,
+        argv: Argv<'_>,
+    ) -> Option<Flow> {
+        let names_its_keys =
+            matches!(spec.place_for(argv), Place::Key | Place::Blocking) && !reads_unnamed_keys(spec, argv);
+        // An `EXEC` would not notice that a read has missed a write from before the `WATCH`.
+        let needs_primary =
+            !names_its_keys || !spec.flags.contains(Flags::READONLY) || !self.multi.watches().is_empty();
+        if needs_primary || self.is_primary_of(slot) {
+            return None;
+        }
+        if self.outbox.is_relay_idle() {
+            self.copy_reads.resume(now);
+        } else if self.session.consistency().read_quorum != Some(1) {
+            return None;
+        }
+        match self.run_on(now, self.handle.owner(slot), Scope::Slot, slot, spec, argv) {
+            // The deadline is checked here, so that it ends in a relayed read and not in an error.
+            Err(refusal) if self.may_wait(&refusal) => Some(Err(Refusal::Locked)),
+            Err(refusal) if self.relays_after(&refusal) => {
+                self.parked_since = None;
+                None
+            }
+            flow => Some(flow),
+        }
+    }
+
+    /// Whether a read that the copy has refused goes to the primary. Only the replica port shows errors of a copy.
+    pub(super) fn relays_after(&self, refusal: &Refusal) -> bool {
+        self.session.reads_copies() && (refusal.is_transient() || !self.session.is_on_replica_port())
+    }
+
+    /// Relays a read that this node's copy has refused on another thread.
+    pub(super) async fn read_at_primary(
+        &self,
+        command: &OwnedCommand,
+        slot: SlotId,
+        input: &mut Input,
+    ) -> Vec<u8> {
+        let options = Options { is_part: true, ..Options::default() };
+        let id = self.relay(
+            (Reach::Slot(slot), Traits::of(command.spec)),
+            (command.spec, command.argv()),
+            Some(options),
+        );
+        self.relayed_reply(id, input).await.0
+    }
+}

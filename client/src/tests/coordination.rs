@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{HeldClock, quick, step_until, until};
+use super::{HeldClock, client_of, ms, quick, step_until, until, whole};
 use crate::coordination::{Mutex, Session, SessionOptions, SessionState};
 use crate::mock::{Act, MockServer, Seen};
 use crate::{ClusterClient, Reply};

@@ -190,6 +190,22 @@ def test_concurrent_requests_run_once_although_replies_are_lost(relay, client):
     assert sorted(asyncio.run(main())) == [[count] for count in range(1, 1101)]
 
 
+def test_a_burst_on_many_slots_uses_its_sessions_as_it_opens_them(lone, client):
+    def count_opened():
+        return client.info("commandstats").get("cmdstat_co.open", {}).get("calls", 0)
+
+    async def main():
+        user = redis.asyncio.Redis(host=harness.HOST, port=lone.port)
+        async with AsyncCoordinator(user, ttl=600, retry_for=300) as coordinator:
+            before = count_opened()
+            calls = [asyncio.create_task(coordinator.once(["INCR", f"user{n}"])) for n in range(300)]
+            await asyncio.wait(calls, return_when=asyncio.FIRST_COMPLETED)
+            assert 0 < count_opened() - before < 250
+            assert await asyncio.gather(*calls) == [[1]] * 300
+
+    asyncio.run(main())
+
+
 def test_large_replies_do_not_fail_concurrent_requests(coordinator, client):
     client.set("{n}large", "x" * (1 << 20))
     with ThreadPoolExecutor(6) as pool:

@@ -78,7 +78,7 @@ export class LockEntry implements Lock {
             this.token = (await unlessAborted(options.signal, this.#request(options, waits))) ?? 0;
             return this.token > 0;
         } finally {
-            if (this.token > 0) this.#session.holders.add(this.#lose);
+            if (this.token > 0) this.#session.addHolder(this.#lose);
             else void this.#unlock();
         }
     }

@@ -83,6 +83,13 @@ export class Session {
         return false;
     }
 
+    /** The clock is watched only while there are holders, because a process may have thousands of sessions. */
+    addHolder(tell: (cause: unknown) => void): void {
+        this.holders.add(tell);
+        clearTimeout(this.#clockTimer);
+        this.#watchClock();
+    }
+
     /** Keeps the session open until the returned function is called. */
     use(): () => void {
         this.#users++;
@@ -188,7 +195,6 @@ export class Session {
             this.id = await this.call(new Request(command), { deadline });
         }
         this.#scheduleHeartbeat();
-        this.#watchClock();
     }
 
     #scheduleHeartbeat(): void {
@@ -214,8 +220,9 @@ export class Session {
 
     /** Has a timer of its own, so that a heartbeat that hangs does not delay the signal. */
     #watchClock(): void {
-        const pauseMs = this.checkLive() ? Math.min(this.#timeLeftMs(), CLOCK_CHECK_MS) : CLOCK_CHECK_MS;
-        if (!this.hasEnded) this.#clockTimer = setTimeout(() => this.#watchClock(), Math.max(pauseMs, 1));
+        if (this.holders.size === 0 || !this.checkLive()) return;
+        const pauseMs = Math.min(this.#timeLeftMs(), CLOCK_CHECK_MS);
+        this.#clockTimer = setTimeout(() => this.#watchClock(), Math.max(pauseMs, 1));
     }
 
     #ping(): Request {

@@ -13,6 +13,11 @@ export const RETRY_PAUSE_MS = 100;
 const BLOCK_MS = 2000;
 /** Per node, not counting the connections of blocked requests. */
 const CONNECTIONS_MAX = 8;
+/**
+ * Per node. Further sessions wait outside the queue for connections. Otherwise a burst of calls would open all its
+ * sessions before it used any, and their heartbeats would crowd out those of the held locks.
+ */
+const OPENINGS_MAX = 4;
 const REDIRECTIONS_MAX = 5;
 
 /** A command that is safe to repeat. Its first argument is the key that routes it. */
@@ -40,6 +45,7 @@ class Pool {
     readonly #timeoutMs: number;
     readonly #idle: Connection[] = [];
     readonly #limit = new Semaphore(CONNECTIONS_MAX);
+    readonly #openings = new Semaphore(OPENINGS_MAX);
     #isClosed = false;
 
     constructor(connect: () => Connection, timeoutMs: number) {
@@ -49,8 +55,8 @@ class Pool {
 
     async send(request: Request, isAsking: boolean): Promise<unknown> {
         if (request.blocks) return this.#exchange(request, isAsking);
-        await this.#limit.acquire();
-        return this.#exchange(request, isAsking).finally(() => this.#limit.release());
+        const inTurn = () => this.#limit.run(() => this.#exchange(request, isAsking));
+        return request.command[0] === "CO.OPEN" ? this.#openings.run(inTurn) : inTurn();
     }
 
     close(): void {

@@ -45,6 +45,12 @@ export class Semaphore {
         else await new Promise<void>((resolve) => this.#waiters.push(resolve));
     }
 
+    /** Holds a permit while `work` runs. */
+    async run<T>(work: () => Promise<T>): Promise<T> {
+        await this.acquire();
+        return work().finally(() => this.release());
+    }
+
     release(): void {
         const next = this.#waiters.shift();
         if (next) next();

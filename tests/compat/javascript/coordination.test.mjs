@@ -118,6 +118,19 @@ for (const [library, connect] of Object.entries(libraries)) {
         assert.deepEqual(replies.flat().sort((a, b) => a - b), upTo(1100));
     });
 
+    await check("a burst on many slots uses its sessions as it opens them", async () => {
+        const countUnused = async () => {
+            const stats = await client.info("commandstats");
+            return /co\.open:calls=(\d+)/.exec(stats)[1] - /co\.exec:calls=(\d+)/.exec(stats)[1];
+        };
+        await coordinator.once(["INCR", "n"]);
+        const before = await countUnused();
+        const calls = upTo(300).map((n) => coordinator.once(["INCR", `user${n}`]));
+        await Promise.race(calls);
+        assert.ok((await countUnused()) - before < 200);
+        assert.ok((await Promise.all(calls)).every(([count]) => count === 1));
+    });
+
     await check("large replies do not fail concurrent requests", async () => {
         await client.set("{n}large", "x".repeat(1 << 20));
         const replies = await Promise.all(upTo(6).map(() => coordinator.once(["INCR", "n"], ["GET", "{n}large"])));

@@ -70,7 +70,7 @@ class Lock:
             session.spawn(self._unlock())
             raise
         self.token = token
-        session.holders.add(self._lost)
+        session.add_holder(self._lost)
 
     async def _release(self) -> bool:
         """Returns whether the lock was held until now. In an outage, the release goes on in the background."""

@@ -84,6 +84,7 @@ class Session:
         self._was_used = True
         self._failure: Exception | None = None
         self._tasks: set[asyncio.Task[None]] = set()
+        self._clock: asyncio.Task[None] | None = None
         self._opening = self.spawn(self._open())
 
     @property
@@ -99,6 +100,12 @@ class Session:
         finally:
             self._users -= 1
             self._was_used = True
+
+    def add_holder(self, lost: asyncio.Event) -> None:
+        """The clock is watched only while there are holders, because a process may have thousands of sessions."""
+        self.holders.add(lost)
+        if self._clock is None or self._clock.done():
+            self._clock = self.spawn(self._watch_clock())
 
     def spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         """Runs `work` in the background, at most until the session is closed."""
@@ -187,7 +194,6 @@ class Session:
             self.end()
         else:
             self.spawn(self._send_heartbeats())
-            self.spawn(self._watch_clock())
 
     async def _send_heartbeats(self) -> None:
         while True:
@@ -210,7 +216,7 @@ class Session:
 
     async def _watch_clock(self) -> None:
         """A task of its own, so that a heartbeat that hangs does not delay the signal."""
-        while not self.has_ended:
+        while self.holders:
             left = self._time_left()
             self._signal_doubt()
             await asyncio.sleep(left if 0 < left < CLOCK_CHECK_S else CLOCK_CHECK_S)

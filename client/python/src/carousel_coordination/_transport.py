@@ -19,6 +19,9 @@ REQUEST_TIMEOUT_S = 3.0
 RETRY_PAUSE_S = 0.1
 #: Per node, not counting the connections of blocked requests.
 CONNECTIONS_MAX = 8
+#: Per node. Further sessions wait outside the queue for connections. Otherwise a burst of calls would open all its
+#: sessions before it used any, and their heartbeats would crowd out those of the held locks.
+OPENINGS_MAX = 4
 REDIRECTIONS_MAX = 5
 OUTAGE_CODES = {"BUSY", "CLUSTERDOWN", "IDONTKNOW", "MASTERDOWN", "NOQUORUM", "NOREPLICAS", "TRYAGAIN"}
 
@@ -55,10 +58,14 @@ class Pool:
         self._timeout_s = timeout_s
         self._idle: list[Connection] = []
         self._limit = asyncio.Semaphore(CONNECTIONS_MAX)
+        self._openings = asyncio.Semaphore(OPENINGS_MAX)
         self._is_closed = False
 
     async def send(self, request: Request, is_asking: bool) -> Any:
-        async with nullcontext() if request.blocks else self._limit:
+        async with (
+            self._openings if request.command[0] == "CO.OPEN" else nullcontext(),
+            nullcontext() if request.blocks else self._limit,
+        ):
             if self._is_closed:
                 raise ConnectionError("the node has failed another request")
             is_new = not self._idle

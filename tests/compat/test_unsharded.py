@@ -84,18 +84,6 @@ def test_a_script_uses_any_keys_and_all_keys(connect):
     )
     raw.call("EVAL", script, 0)
     assert raw.call("DBSIZE") == b":2\r\n"
-    assert b"cannot use other databases" in raw.call("EVAL", "redis.call('SELECT', 1) return redis.call('GET', 'a')", 0)
-    assert b"into or out of an unsharded database" in raw.call("MOVE", "user:a", 1)
-
-
-def test_a_transaction_over_several_slots_cannot_put_a_key_into_it():
-    refusal = b"into or out of an unsharded database"
-    with harness.Cluster(proxy=True).create(3) as cluster, Raw(cluster.nodes[0].proxy_port) as raw:
-        assert harness.try_admin(cluster.nodes[0], "database", "unshard", 1).returncode == 0
-        assert raw.call("SET", "source", 1) == OK
-        assert refusal in raw.call("COPY", "source", "destination", "DB", 1)
-        assert refusal in raw.call("EVAL", "return redis.call('MOVE', KEYS[1], 1)", 2, "source", "destination")
-        assert raw.call("COPY", "source", "destination", "DB", 2) == b":1\r\n"
 
 
 def test_blocked_clients_are_served_in_order_and_before_the_next_command(trio, connect):

@@ -11,6 +11,7 @@ from collections.abc import Callable, Mapping
 import resp
 import scheduler
 from clients import Bank, Flushes, Locks, Pipelines, Queues, Reconnects, Registers, Task, Workload
+from databases import Databases
 from deployment import RECOVERY_LIMIT_S, SHAPES, Deployment, tell
 from events import FAULTS, OPERATIONS, Event
 from scene import Scene
@@ -22,6 +23,7 @@ LEDGERS: dict[str, Callable[[Scene], Workload]] = {"registers": Registers, "bank
 OTHERS: dict[str, Callable[[Scene], Workload]] = {
     "queues": Queues,
     "flushes": Flushes,
+    "databases": Databases,
     "locks": Locks,
     "scans": Scans,
     "caches": Caches,

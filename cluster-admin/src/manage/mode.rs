@@ -8,8 +8,8 @@ use crate::manage::database::{announce_wait, change, list};
 use crate::{Format, Verdict};
 
 /// What works on a lone node or in a sharded cluster, and not in a standalone one.
-pub const LOST_IN_STANDALONE: &str = "these do not work in a standalone cluster: MOVE, COPY into another database, SWAPDB, \
-    transactions and scripts over several databases, MIGRATE, and clients in cluster mode";
+pub const LOST_IN_STANDALONE: &str =
+    "these do not work in a standalone cluster: SWAPDB, MIGRATE, and clients in cluster mode";
 const LOST_IN_SHARDED: &str = "in a sharded cluster the client port answers MOVED and CROSSSLOT: applications need cluster \
     mode, or proxy-port";
 

@@ -39,8 +39,6 @@ const REPLIES_TOO_LONG: &str = "LIMIT The replies exceed client-output-buffer-li
 const MESSAGES_TOO_LONG: &str = carousel_shard::sharding_error!(
     "LIMIT A script over several slots may publish at most 64 MiB. Nothing was changed"
 );
-pub(crate) const MIXES_DATABASES: &str =
-    "ERR A transaction or script that uses an unsharded database cannot use other databases";
 
 /// The copied keys, and what has been done to them.
 pub(super) struct Copies {
@@ -67,14 +65,8 @@ pub(crate) async fn compute(
     fetch: Fetch,
 ) -> (Computed, Tentative) {
     count_copies(handle, &computation.commands, computation.copied_bytes());
-    let (mut workspace, map) =
-        (handle.enter_own().core.transactions().workspace(handle.now(), &mut computation), handle.node.map());
-    // The copies come from the slots of the keys' names. After a change of the mode, the keys are not there.
-    let modes = &map.state.databases;
-    let has_changed = |database: &Database| modes.route(*database) != *database;
-    if let Some(database) = computation.commands.iter().map(|command| command.database).find(has_changed) {
-        workspace.refuse(&Refusal::ModeChange(database).into_text());
-    }
+    let workspace = handle.enter_own().core.transactions().workspace(handle.now(), &mut computation);
+    let first_database = computation.commands.first().map(|command| command.database);
     let copies = Copies {
         workspace,
         messages: Vec::new(),
@@ -96,11 +88,20 @@ pub(crate) async fn compute(
         commands.push((command, spent_ns, context.observer.take_report()));
     };
     let steps = steps_on(computation.commands, Target::Several);
-    let Keyspace::Copied(copies) =
+    let Keyspace::Copied(mut copies) =
         run_steps(context, steps, (None, None), &mut Vec::new(), keep).await.keyspace
     else {
         unreachable!("it stays")
     };
+    // After a change of mode, the keys are not where they were looked for. A change waits only for the requests of its databases.
+    let modes = &handle.node.map().state.databases;
+    let has_changed = |database: &Database| {
+        modes.route(*database) != *database
+            || Some(*database) != first_database && modes.is_frozen(database.get())
+    };
+    if let Some(database) = copies.workspace.databases().iter().copied().find(has_changed) {
+        copies.workspace.refuse(&Refusal::ModeChange(database).into_text());
+    }
     (copies.workspace.finish(replies), Tentative { messages: copies.messages, commands })
 }
 

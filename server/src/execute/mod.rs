@@ -17,6 +17,7 @@ mod context;
 pub(crate) mod copies;
 mod copy;
 mod coroutine;
+pub(crate) mod databases;
 pub(crate) mod debug;
 pub(crate) mod each_shard;
 pub(crate) mod exec;

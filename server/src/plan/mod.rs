@@ -4,6 +4,7 @@ mod mode_change;
 mod remote;
 
 use carousel_acl::Account;
+use carousel_commands::keyspace::modes::named_destination;
 use carousel_commands::subcommand::wrong_subcommand;
 use carousel_commands::{
     cluster_scan_has_slot, looks_up_keys, may_block, parse_scan_cursor, scan_cursor_shard, spans_slots,
@@ -166,7 +167,10 @@ pub(crate) fn route(
 ) -> Plan {
     let here = route_unsharded(spec, argv, caller.database, view)
         .unwrap_or_else(|| route_sharded(spec, argv, slot, caller.only_shard, view));
-    if view.is_proxy {
+    if view.is_proxy && named_destination(spec, argv).is_some() {
+        // Its slots depend on the mode of the other database too.
+        Plan::Remote(Remote::Atomic)
+    } else if view.is_proxy {
         remote::route(here, spec, argv, caller.database).map_or(here, Plan::Remote)
     } else {
         here

@@ -1,6 +1,7 @@
 //! Which requests wait while databases change their mode. They wait before they are planned, because the plan depends on the mode.
 
 use carousel_cluster::config::{DatabaseModes, RelocationStage};
+use carousel_commands::keyspace::modes::named_destination;
 use carousel_protocol::Database;
 use carousel_protocol::command_table::{CommandId, CommandSpec, Group};
 use carousel_protocol::resp::Argv;
@@ -16,6 +17,9 @@ pub(crate) fn waits_for_mode(
 ) -> bool {
     if matches!(spec.id, CommandId::FlushAll | CommandId::SwapDb) {
         return !modes.closed.is_empty();
+    }
+    if named_destination(spec, argv).is_some_and(|(other, _)| modes.closed.contains(&other.get())) {
+        return true;
     }
     let uses_keys = uses_database(spec, first_slot(spec, argv))
         || spec.id.group() == Group::Search

@@ -31,6 +31,7 @@ use super::receive::{Inbound, are_settled};
 use super::transaction::{IsGone, RemoteWatch};
 use super::{Lost, Proxy};
 use crate::execute::blocking::has_gone;
+use crate::execute::databases::{admit_several, crosses_databases};
 use crate::execute::observe::{Observer, Seen, wanted};
 use crate::execute::script::Program;
 use crate::execute::{error_reply, key_slots, script};
@@ -55,12 +56,16 @@ pub(crate) fn describe<'a>(
             None => slots.extend(key_slots(spec, argv)),
         }
         names_all_keys &= database.home().is_some() || !reads_unnamed_keys(spec, argv);
+        names_all_keys &= !crosses_databases(handle, (spec, argv, database));
         traits.add(spec);
         if is_script(spec) {
             let program = Program::find(handle, spec, argv)?;
             (has_script, names_all_keys) = (true, names_all_keys && slots.len() > before);
             traits.needs_sources |= matches!(spec.id, CommandId::EvalSha | CommandId::EvalShaRo);
-            let Mentions { pushes, publishes, other_keys } = program.mentions(argv);
+            let Mentions { pushes, publishes, other_keys, late_database } = program.mentions(argv);
+            // At its primary, a script could not start again once it has written.
+            let may_be_too_late = late_database && !program.is_read_only && database.home().is_some();
+            names_all_keys &= !(may_be_too_late && admit_several(handle).is_ok());
             traits.may_widen |= other_keys && database.home().is_none();
             if !program.is_read_only {
                 traits = Traits {
@@ -187,6 +192,15 @@ impl Relay {
             self.local.values_mut().for_each(|local| local.inbound.forget_clients());
         }
         Some(fate)
+    }
+
+    /// Drives a relay that belongs to no connection, until it can append the reply to its oldest request.
+    pub(super) async fn finish(&mut self, id: RequestId, out: &mut Vec<u8>) {
+        poll_fn(|context| {
+            self.poll(context);
+            self.take(id, out).map_or(Poll::Pending, Poll::Ready)
+        })
+        .await;
     }
 
     /// Whether [`Self::poll`] has something to do.
@@ -380,11 +394,7 @@ impl Proxy {
         let ids: Vec<_> = commands.map(add).collect();
         let mut replies = vec![Vec::new(); ids.len()];
         for (id, reply) in ids.into_iter().zip(&mut replies) {
-            poll_fn(|context| {
-                relay.poll(context);
-                relay.take(id, reply).map_or(Poll::Pending, Poll::Ready)
-            })
-            .await;
+            relay.finish(id, reply).await;
         }
         replies
     }

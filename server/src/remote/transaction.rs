@@ -7,12 +7,13 @@ use std::time::Duration;
 
 use carousel_cluster::config::Feature;
 use carousel_commands::{KeyPlace, Now, awaited_keys, batch_reply_in, is_stream_read, reply_nothing};
-use carousel_protocol::SlotId;
 use carousel_protocol::command_table::CommandId;
 use carousel_protocol::resp::{ReplyWriter, Version};
+use carousel_protocol::{Database, SlotId};
 use carousel_relay::report::Report;
-use carousel_relay::{Options, not_served};
+use carousel_relay::{Options, Reach, Traits, not_served};
 use carousel_runtime::current;
+use carousel_shard::Request;
 use carousel_shard::command::{Caller, OwnedCommand};
 use carousel_shard::distributed::{
     Action, Answer, Blob, Check, Coordinator, Delivery, Next, Outcome, Protocol, Round, Step, Transaction,
@@ -25,11 +26,14 @@ use futures::stream::{FuturesUnordered, StreamExt as _};
 
 use super::Proxy;
 use super::message::{Call, Response, Stepped};
+use super::relay::Relay;
 use super::replicas::QuorumCheck;
-use crate::execute::copies::{Fetch, MIXES_DATABASES, Tentative, compute, count_copies};
+use crate::execute::copies::{Fetch, Tentative, compute, count_copies};
+use crate::execute::databases::admit_several;
 use crate::execute::exec::aborted_because;
 use crate::execute::observe::{Observer, seen};
 use crate::execute::{error_reply, reply_of};
+use crate::plan::is_script;
 use crate::worker::timing::is_quick;
 
 /// The time for a step's way back. A shard stops waiting this long before its coordinator does, plus one tick.
@@ -188,7 +192,7 @@ impl Proxy {
     ) -> Vec<u8> {
         let ((caller, observer), handle, is_exec) =
             (&client, &self.handle, command.spec.id == CommandId::Exec);
-        let Options { queued, watched, is_part, .. } = options;
+        let Options { ref queued, ref watched, is_part, .. } = options;
         let commands = if is_exec { &queued[..] } else { std::slice::from_ref(&command) };
         if is_gone.is_some() && !is_stream_read(command.spec) {
             // Idle workers poll empty queues. A read tells that without holding any key.
@@ -206,18 +210,37 @@ impl Proxy {
             }
         }
         let quorum_check = QuorumCheck::begin(&self, write_quorum);
-        let Ended { mut outcome, aborts_exec, observed, slots } = if commands
-            .iter()
-            .any(|one| one.database.home().is_some())
-            || watched.iter().any(Check::is_unsharded)
-        {
-            Outcome::Refused(MIXES_DATABASES.into()).into()
-        } else if watched.is_empty() && is_gone.is_none() && quorum_check.is_none() {
-            self.coordinate_merged(&client, commands.to_vec()).await
-        } else {
-            self.coordinate(&client, Transaction::new(commands.to_vec(), watched, caller.version), is_gone, 0)
+        let is_unsharded = commands.iter().any(|one| one.database.home().is_some())
+            || watched.iter().any(Check::is_unsharded);
+        let Ended { mut outcome, aborts_exec, observed, slots } =
+            if is_unsharded && let Err(text) = admit_several(handle) {
+                Outcome::Refused(text).into()
+            } else if watched.is_empty() && is_gone.is_none() && quorum_check.is_none() && !is_unsharded {
+                self.coordinate_merged(&client, commands.to_vec()).await
+            } else {
+                self.coordinate(
+                    &client,
+                    Transaction::new(commands.to_vec(), watched.clone(), caller.version),
+                    is_gone,
+                    0,
+                )
                 .await
-        };
+            };
+        // A refusal is a RESP error, whose code names its kind.
+        if matches!(&outcome, Outcome::Refused(text) if !text.starts_with("TRYAGAIN "))
+            && !is_part
+            && let Some(home) = only_home(commands, watched, &slots)
+        {
+            let traits = Traits {
+                writes: true,
+                needs_sources: true,
+                queued: queued.len() as u32,
+                write_quorum,
+                ..Traits::default()
+            };
+            let request = caller.request(command.spec, home, command.argv());
+            return Box::pin(self.execute_at_home(observer, request, traits, options)).await;
+        }
         if let (Outcome::Executed(_), Some(check)) = (&outcome, quorum_check)
             && let Err(text) = check.confirm(slots).await
         {
@@ -252,6 +275,26 @@ impl Proxy {
         out
     }
 
+    /// Relays a request whose scripts have met a limit of transactions across nodes, and have not left their unsharded database.
+    async fn execute_at_home(
+        self: &Rc<Self>,
+        observer: &Observer,
+        request: Request<'_>,
+        traits: Traits,
+        options: Options,
+    ) -> Vec<u8> {
+        let mut relay = Relay::new(self, None, observer.clone());
+        let id = relay.add(
+            (Reach::Slot(request.slot), traits),
+            request,
+            Some(&Options { is_part: true, ..options }),
+        );
+        let mut reply = Vec::new();
+        relay.finish(id, &mut reply).await;
+        observer.ran(&self.handle, (request.spec, request.argv, request.database), &reply, Some(0));
+        reply
+    }
+
     /// Executes a `CO.EXEC ... ANYSLOT`.
     pub(crate) async fn execute_batch(self: &Rc<Self>, caller: Caller, request: &OwnedCommand) -> Vec<u8> {
         let outcome = match Transaction::of_batch(request) {
@@ -275,9 +318,13 @@ impl Proxy {
         let (handle, routes, timeout_ns) =
             (&self.handle, self.routes(), self.handle.settings().commit_timeout_ns);
         let time = (handle.now(), timeout_ns.saturating_sub(waited_ns).max(timeout_ns / 4));
-        let transaction = transaction.carrying_pieces(
-            handle.enter_own().core.cluster().is_none_or(|state| state.supports(Feature::Pacing)),
-        );
+        let state = handle.node.map().state.clone();
+        let mut transaction = transaction.carrying_pieces(state.supports(Feature::Pacing));
+        if state.supports(Feature::SeveralDatabases) {
+            let unsharded = state.databases.homes.keys().filter_map(|number| Database::new(*number));
+            transaction = transaction
+                .with_unsharded(unsharded.map(|database| state.databases.route(database)).collect());
+        }
         let mut task = match Coordinator::new(transaction, self.new_id(), time, |slot| routes.locate(slot)) {
             Ok(coordinator) => Task { coordinator, is_gone },
             Err(text) => return Outcome::Refused(text).into(),
@@ -394,6 +441,13 @@ impl Proxy {
         }
         results
     }
+}
+
+/// The home of a transaction with scripts, if it has named and `used` no other slot.
+fn only_home(commands: &[OwnedCommand], watched: &[Check], used: &[SlotId]) -> Option<SlotId> {
+    let home = commands.iter().find(|command| is_script(command.spec))?.database.home()?;
+    let named = commands.iter().flat_map(OwnedCommand::slots).chain(watched.iter().map(Check::slot));
+    named.chain(used.iter().copied()).all(|slot| slot == home).then_some(home)
 }
 
 fn reply_without_commands(outcome: Outcome, version: Version) -> Vec<u8> {

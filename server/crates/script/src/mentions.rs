@@ -13,13 +13,17 @@ pub struct Mentions {
     pub publishes: bool,
     /// A key that is not plainly one of `KEYS`.
     pub other_keys: bool,
+    /// `SELECT`, `MOVE` or `COPY ... DB`, where another command may have run before.
+    pub late_database: bool,
 }
 
 impl Mentions {
     /// Those of a script or library.
     pub(crate) fn of(source: &[u8]) -> Self {
-        let other_keys = source.len() > SOURCE_BYTES_READ || !uses_only_declared_keys(&tokens(source));
-        Self { other_keys, ..Self::default() }.with(source)
+        let is_read = source.len() <= SOURCE_BYTES_READ;
+        let tokens = if is_read { tokens(source) } else { Vec::new() };
+        let other_keys = !is_read || !uses_only_declared_keys(&tokens);
+        Self { other_keys, late_database: names_database_late(&tokens), ..Self::default() }.with(source)
     }
 
     /// Adds the commands that a text names, in any case.
@@ -49,6 +53,19 @@ pub(crate) fn tokens(source: &[u8]) -> Vec<&[u8]> {
         .chunk_by(|one, next| is_in_word(one) && is_in_word(next))
         .filter(|token| !token[0].is_ascii_whitespace())
         .collect()
+}
+
+/// See [`Mentions::late_database`]. Any call whose first argument is such a name counts, because scripts rename `redis.call`.
+fn names_database_late(tokens: Tokens<'_>) -> bool {
+    let is = |token: &[u8], word: &str| token.eq_ignore_ascii_case(word.as_bytes());
+    let has_db_option =
+        tokens.windows(3).any(|three| matches!(three, [b"'" | b"\"", word, b"'" | b"\""] if is(word, "db")));
+    let names_database = |five: &[&[u8]]| matches!(five, [b"(", b"'" | b"\"", name, _, b","] if is(name, "select") || is(name, "move") || is(name, "copy") && has_db_option);
+    let Some(last) = tokens.windows(5).rposition(names_database) else { return false };
+    // The token before the parenthesis is that call's own.
+    tokens[..last.saturating_sub(1)]
+        .iter()
+        .any(|token| matches!(*token, b"call" | b"pcall" | b"for" | b"while" | b"repeat" | b"function"))
 }
 
 /// What follows `KEYS[n]`. Functions get their keys as `keys`.
@@ -107,6 +124,19 @@ fn uses_only_declared_keys(all: Tokens<'_>) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_database_is_named_late_if_a_command_may_come_first() {
+        for (source, is_late) in [
+            ("redis.call('SELECT', ARGV[1]) return redis.call('INCR', 'a')", false),
+            ("redis.call('SET', 'a', 'move') return select('#', redis.call('COPY', 'a', 'b'))", false),
+            ("redis.call('INCR', 'a') redis.pcall(\"select\", 1)", true),
+            ("for _, key in ipairs(KEYS) do redis.call('MOVE', key, 1) end", true),
+            ("local run = redis.call run('DEL', 'b') run('COPY', 'a', 'b', 'DB', 1)", true),
+        ] {
+            assert_eq!(Mentions::of(source.as_bytes()).late_database, is_late, "{source}");
+        }
+    }
 
     #[test]
     fn only_plain_uses_of_declared_keys_are_trusted() {

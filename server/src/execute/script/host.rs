@@ -25,8 +25,8 @@ use carousel_shard::command::{OwnedCommand, Scope};
 use super::Interpreter;
 use super::program::{Code, Program};
 use crate::execute::context::{Context, Keyspace, Restart};
-use crate::execute::copies::MIXES_DATABASES;
 use crate::execute::coroutine::Suspender;
+use crate::execute::databases::{TOO_LATE_FOR_DATABASE, admit_several, crosses_databases};
 use crate::execute::footprint::SlotSet;
 use crate::execute::session::execute_in_session;
 use crate::execute::{CANNOT_SAVE, copy, error_reply, key_slots, view};
@@ -205,9 +205,12 @@ impl Host<'_> {
         execute_in_session(&command, self.session, handle, out, handle.now());
         if command.spec.id == CommandId::Select {
             let selected = handle.node.map().state.databases.route(self.session.database);
-            if selected.home().is_some() && matches!(keyspace, Keyspace::Copied(_)) {
+            if selected.home().is_some()
+                && matches!(keyspace, Keyspace::Copied(_))
+                && let Err(text) = admit_several(handle)
+            {
                 out.truncate(at);
-                return Err(MIXES_DATABASES.into());
+                return Err(text.into());
             }
             caller.database = selected;
         }
@@ -224,16 +227,26 @@ impl Host<'_> {
             self.context.restarts_on = self.slot;
         }
         match self.session.is_proxy() {
-            true if self.context.caller.database.home().is_some() => MIXES_DATABASES,
+            true if self.context.caller.database.home().is_some() => TOO_LATE_FOR_DATABASE,
             true => UNDECLARED,
             false => error,
         }
     }
 
     /// Where commands may not cross slots, neither may the script.
-    fn check_slot(&mut self, spec: &CommandSpec, argv: Argv<'_>, target: Target) -> Result<(), &'static str> {
+    fn check_slot(
+        &mut self,
+        spec: &'static CommandSpec,
+        argv: Argv<'_>,
+        target: Target,
+    ) -> Result<(), &'static str> {
         let home = self.context.caller.database.home();
         match (target, self.slot) {
+            _ if self.may_restart(Restart::ByProxy)
+                && crosses_databases(&self.handle, (spec, argv, self.context.caller.database)) =>
+            {
+                Err(OTHER_SLOT)
+            }
             (Target::One(_, Scope::Slot, _), own) if home.is_some() => {
                 if own == home {
                     Ok(())
@@ -289,9 +302,13 @@ impl Host<'_> {
                 |key: &[u8]| !self.argv.skip(3).iter().take(self.program.key_count).any(|own| own == key);
             observer.track_keys(handle, (spec, argv, caller.database), &is_undeclared);
         }
+        // In an unsharded database, such commands end the whole transaction.
+        let is_sharded = caller.database.home().is_none();
         match keyspace {
-            Keyspace::Copied(_) if spec.routes_by_other_than_keys() => return Err(NOT_ALLOWED.into()),
-            Keyspace::Copied(_) if uses_all_slots(spec, argv) && spec.keys.first == 0 => {
+            Keyspace::Copied(_) if is_sharded && spec.routes_by_other_than_keys() => {
+                return Err(NOT_ALLOWED.into());
+            }
+            Keyspace::Copied(_) if is_sharded && uses_all_slots(spec, argv) && spec.keys.first == 0 => {
                 return Err(ALL_KEYS_ON_PROXY.into());
             }
             Keyspace::Copied(copies) => {

@@ -75,6 +75,8 @@ pub enum Feature {
     Rewinds,
     /// Reports of free memory and disk space, before a change of mode.
     FreeSpace,
+    /// Transactions across nodes on keys of unsharded databases.
+    SeveralDatabases,
     /// Sessions that outlive a flush.
     NoFlush,
     /// A connection's own W in relayed requests.
@@ -105,7 +107,11 @@ impl Feature {
             | Self::Memory
             | Self::SearchOptions => 6,
             Self::KeyCounts | Self::Outcomes | Self::Pacing | Self::Relocation | Self::DatabaseRules => 7,
-            Self::Rewinds | Self::FreeSpace | Self::NoFlush | Self::RelayedQuorum => 8,
+            Self::Rewinds
+            | Self::FreeSpace
+            | Self::SeveralDatabases
+            | Self::NoFlush
+            | Self::RelayedQuorum => 8,
         }
     }
 
@@ -132,6 +138,7 @@ impl Feature {
             Self::Pacing => "Paced transfers",
             Self::Relocation => "Standalone clusters, and changes of mode that keep the keys,",
             Self::DatabaseRules => "The ACL rules db= and resetdbs",
+            Self::SeveralDatabases => "Requests on an unsharded database and another one",
             Self::Rewinds => "Rewinds of diverged copies",
             Self::FreeSpace => "Reports of free space",
             Self::NoFlush => "Sessions with NOFLUSH",

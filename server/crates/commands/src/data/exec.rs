@@ -105,9 +105,7 @@ impl Exec<'_> {
     /// It is no number, or none that there is.
     pub(super) fn database_of(&self, text: &[u8]) -> Result<Database, CommandError> {
         let other = database_of(text, self.database_count)?;
-        if other != self.database
-            && [other, self.database].iter().any(|one| self.tables.modes.of(*one).is_some())
-        {
+        if !self.tables.modes.allows_transfer(self.database, other) {
             return Err(CommandError::Argument(
                 "keys cannot be moved or copied into or out of an unsharded database",
             ));

@@ -236,6 +236,12 @@ impl Visit<'_> {
                 self.cursor.go_to_slot(index);
             }
             let slot = step.tables.local_slots().slot_at(index).expect("one of the shard's");
+            if step.tables.has_held_keys(slot) && step.tables.modes.route(self.database).home() == Some(slot)
+            {
+                // The database has no other slot. If its walk began again after each transaction, it might never end.
+                self.skipped += 1;
+                return true;
+            }
             if !(step.owned)(slot) || step.tables.has_held_keys(slot) || step.tables.is_standby(slot) {
                 self.skipped += 1;
             } else if let Some(position) = self.walk(step, slot) {

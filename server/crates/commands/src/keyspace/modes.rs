@@ -1,6 +1,21 @@
 //! What a shard's commands must know of the modes of the databases.
 
+use carousel_protocol::command_table::{CommandId, CommandSpec};
+use carousel_protocol::resp::Argv;
 use carousel_protocol::{Database, SlotId};
+
+use crate::data::exec::database_of;
+
+/// The database and the key that a `MOVE` or a `COPY ... DB` writes to.
+#[inline]
+pub fn named_destination<'a>(spec: &CommandSpec, argv: Argv<'a>) -> Option<(Database, &'a [u8])> {
+    let (number, key) = match spec.id {
+        CommandId::Move => (2, 1),
+        CommandId::Copy => ((4..argv.len()).rfind(|at| argv.get(at - 1).eq_ignore_ascii_case(b"DB"))?, 2),
+        _ => return None,
+    };
+    Some((database_of(argv.get(number), Database::COUNT_MAX).ok()?, argv.get(key)))
+}
 
 /// The databases that are unsharded, or are changing their mode. All others are sharded.
 #[derive(Clone, Default)]
@@ -8,16 +23,23 @@ pub struct Modes {
     /// Those databases, each with its home if it has one.
     listed: Vec<Database>,
     frozen: Vec<Database>,
+    /// The tables hold copies of the keys of all slots, so a key may move between any two databases.
+    spans_slots: bool,
 }
 
 impl Modes {
     /// Both lists ascend by number. The keys of a `frozen` database are being moved to the slots of another mode. They are not
     /// flushed or evicted, and those whose time has passed are only hidden.
     pub fn new(listed: Vec<Database>, frozen: Vec<Database>) -> Self {
-        Self { listed, frozen }
+        Self { listed, frozen, spans_slots: false }
     }
 
-    /// The modes for copies of keys, which are kept in the slots of their names.
+    /// The modes for a transaction's copies of keys. The `unsharded` databases ascend by number, and have their homes.
+    pub fn spanning(unsharded: Vec<Database>) -> Self {
+        Self { listed: unsharded, frozen: Vec::new(), spans_slots: true }
+    }
+
+    /// The modes for copies of keys in a cluster whose older nodes allow only sharded databases in transactions.
     #[must_use]
     pub fn for_copies(&self) -> Self {
         Self::new(self.listed.iter().map(|database| database.plain()).collect(), Vec::new())
@@ -38,6 +60,16 @@ impl Modes {
     #[inline]
     pub(crate) fn of(&self, database: Database) -> Option<Database> {
         self.listed.binary_search_by_key(&database.get(), |mode| mode.get()).ok().map(|at| self.listed[at])
+    }
+
+    /// The database with the home that it has here, if any.
+    pub fn route(&self, database: Database) -> Database {
+        self.of(database).unwrap_or(database.plain())
+    }
+
+    /// Whether a command may move or copy a key from one database to the other.
+    pub(crate) fn allows_transfer(&self, from: Database, to: Database) -> bool {
+        from == to || self.spans_slots || self.of(from).or(self.of(to)).is_none()
     }
 
     /// The slot of a key.

@@ -10,21 +10,22 @@ use std::collections::{BTreeMap, VecDeque};
 
 use carousel_commands::{Effect, EffectIter, EffectsBuf, reserved_copy_name};
 use carousel_protocol::command_table::CommandId;
-use carousel_protocol::{Database, SlotId, key_slot};
+use carousel_protocol::{Database, SlotId};
 use serde::{Deserialize, Serialize};
 
 use super::message::{Action, Append, Blob, Cursor, Fetch, Piece, Token, TxnId, Work};
+use super::plan::Transaction;
 use super::stored::encode;
 use crate::command::OwnedCommand;
 
 /// Whether the command treats a placeholder exactly as it would treat the collection.
 pub(super) fn ignores_values(command: &OwnedCommand) -> bool {
     use CommandId::{
-        Copy, Del, Exists, Expire, ExpireAt, ExpireTime, PExpire, PExpireAt, PExpireTime, PTtl, Persist,
-        Rename, RenameNx, Ttl, Unlink,
+        Copy, Del, Exists, Expire, ExpireAt, ExpireTime, Move, PExpire, PExpireAt, PExpireTime, PTtl,
+        Persist, Rename, RenameNx, Ttl, Unlink,
     };
     let id = command.spec.id;
-    matches!(id, Rename | RenameNx | Copy | Del | Unlink | Exists)
+    matches!(id, Rename | RenameNx | Copy | Move | Del | Unlink | Exists)
         || matches!(
             id,
             Expire | ExpireAt | PExpire | PExpireAt | Persist | Ttl | PTtl | ExpireTime | PExpireTime
@@ -52,6 +53,7 @@ impl Source {
 /// A collection that has not been read to its end.
 struct Job {
     source: Source,
+    source_slot: SlotId,
     destination: SlotId,
     name: Blob,
     cursor: Option<Cursor>,
@@ -69,7 +71,11 @@ pub(super) struct Carrier {
 
 impl Carrier {
     /// Replaces the effects that store placeholders. Returns the carrier for the collections that they need.
-    pub(super) fn replacing_placeholders(id: TxnId, effects: &mut BTreeMap<SlotId, Blob>) -> Self {
+    pub(super) fn replacing_placeholders(
+        id: TxnId,
+        transaction: &Transaction,
+        effects: &mut BTreeMap<SlotId, Blob>,
+    ) -> Self {
         let mut jobs = VecDeque::new();
         for (&destination, payload) in effects {
             let mut replaced = EffectsBuf::default();
@@ -85,7 +91,8 @@ impl Carrier {
                     if expire_at_ms.is_some() {
                         replaced.push(database, &Effect::Expire { key, expire_at_ms });
                     }
-                    jobs.push_back(Job { source, destination, name, cursor: None, pieces: 0 });
+                    let source_slot = transaction.slot_of(source.database, &source.key);
+                    jobs.push_back(Job { source, source_slot, destination, name, cursor: None, pieces: 0 });
                 } else {
                     replaced.push(database, &effect);
                 }
@@ -111,7 +118,7 @@ impl Carrier {
             steps.insert(slot, Action::Append { id, token: token_of(slot), append });
         }
         if let Some(job) = self.jobs.front() {
-            let slot = key_slot(&job.source.key);
+            let slot = job.source_slot;
             let fetch =
                 Box::new(Fetch { source: job.source.clone(), name: job.name.clone(), cursor: job.cursor });
             // A slot takes one step per round, so a copy within a slot reads in every second round.

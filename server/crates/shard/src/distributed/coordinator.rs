@@ -4,11 +4,11 @@ use crate::command::OwnedCommand;
 use std::collections::{BTreeMap, BTreeSet};
 
 use carousel_commands::Now;
-use carousel_protocol::{SlotId, key_slot};
+use carousel_protocol::SlotId;
 
 use super::carry::Carrier;
 use super::message::{Action, Answer, Blob, Decision, Delivery, End, Gather, Prepare, Token, TxnId, Vote};
-use super::plan::{Plan, Share, Transaction};
+use super::plan::{Plan, Share, SlotKey, Transaction};
 use super::reads::COPIES_TOO_LONG;
 use super::recovery::in_order;
 use super::round::{ANSWER_NS, Next, Protocol, Round};
@@ -159,7 +159,8 @@ impl Coordinator {
         match result {
             Ok(mut changes) => {
                 if self.plan.uses_placeholders {
-                    self.carrier = Carrier::replacing_placeholders(self.id, &mut changes.effects);
+                    self.carrier =
+                        Carrier::replacing_placeholders(self.id, &self.transaction, &mut changes.effects);
                 }
                 self.plan.add_changes(changes);
                 self.carry(now);
@@ -183,8 +184,8 @@ impl Coordinator {
 
     /// Adds keys that a script has used without declaring them. The held keys stay held if possible, because the names
     /// of the new ones may depend on their values, as with a counter.
-    fn add_keys(&mut self, now: Now, keys: BTreeSet<Blob>) {
-        let slots: BTreeSet<_> = keys.iter().map(|key| key_slot(key)).collect();
+    fn add_keys(&mut self, now: Now, keys: BTreeSet<SlotKey>) {
+        let slots: BTreeSet<_> = keys.iter().map(|(slot, _)| *slot).collect();
         let count = keys.len();
         self.deadline_ns += 4 * count as u64 * NS_PER_KEY;
         self.patience_ns += count as u64 * NS_PER_KEY;
@@ -392,7 +393,12 @@ impl Coordinator {
         if copies.iter().map(|(_, copies)| copies.len()).sum::<usize>() > BYTES_MAX {
             return self.end(now, Outcome::Refused(COPIES_TOO_LONG.into()));
         }
-        let keys = self.plan.shares.values().flat_map(|share| share.gather.copied.iter().cloned()).collect();
+        let keys = self
+            .plan
+            .shares
+            .iter()
+            .flat_map(|(slot, share)| share.gather.copied.iter().map(|key| (*slot, key.clone())))
+            .collect();
         self.phase = Phase::Compute;
         self.output = Some(Next::Compute(Computation {
             commands,
@@ -400,6 +406,7 @@ impl Coordinator {
             keys,
             fetches: self.discoveries >= GUESSES_MAX,
             copies,
+            modes: self.transaction.modes.clone(),
         }));
     }
 

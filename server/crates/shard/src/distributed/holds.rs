@@ -37,6 +37,16 @@ impl Participation {
                 return Ok(());
             }
             CommandId::CoLock | CommandId::CoUnlock | CommandId::CoPut => {}
+            // In an unsharded database these are requests on one slot.
+            CommandId::FlushDb
+            | CommandId::Keys
+            | CommandId::DbSize
+            | CommandId::Scan
+            | CommandId::RandomKey
+                if database.home().is_some() =>
+            {
+                return self.admit_whole(tables, slot);
+            }
             CommandId::Sort | CommandId::SortRo if looks_up_keys(spec, argv) => {
                 return self.admit_whole(tables, slot);
             }

@@ -88,12 +88,20 @@ impl Work {
 
     /// The users' databases that it may write to, with repeats.
     pub(crate) fn databases(&self) -> impl Iterator<Item = Database> {
-        let of_effects = EffectIter::new(&self.effects).flatten().filter_map(|effect| match effect {
-            (Database::RESERVED, Effect::Rename { database, .. }) => Some(database),
-            (Database::RESERVED, _) => None,
-            (database, _) => Some(database),
+        self.commands
+            .iter()
+            .map(|command| command.database)
+            .chain(self.changed_keys().map(|(database, _)| database))
+    }
+
+    /// The users' keys that its effects change, with repeats.
+    pub(crate) fn changed_keys(&self) -> impl Iterator<Item = (Database, &[u8])> {
+        let keys = EffectIter::new(&self.effects).flatten().flat_map(|(database, effect)| {
+            let renamed =
+                if let Effect::Rename { database, to, .. } = effect { Some((database, to)) } else { None };
+            effect.key().map(|key| (database, key)).into_iter().chain(renamed)
         });
-        self.commands.iter().map(|command| command.database).chain(of_effects)
+        keys.filter(|(database, _)| *database != Database::RESERVED)
     }
 
     pub(crate) fn may_grow(&self) -> bool {

@@ -9,11 +9,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use carousel_commands::keyspace::modes::{Modes, named_destination};
 use carousel_commands::{OnceRequest, check_uses_only_its_key, is_stream_read, looks_up_keys};
 use carousel_protocol::command_table::coordination::{Batch, Condition};
 use carousel_protocol::command_table::{CommandId, Flags, Group, Merge};
 use carousel_protocol::resp::{ArgRange, Version};
-use carousel_protocol::{SlotId, key_slot};
+use carousel_protocol::{Database, SlotId, key_slot};
 
 use super::carry::ignores_values;
 use super::composed::{self, Parts};
@@ -43,20 +44,59 @@ pub struct Transaction {
     /// For a `CO.EXEC`: its home, and its `ONCE` clause.
     pub(super) once: Option<(SlotId, OnceRequest)>,
     /// Keys that a script or a `SORT` has used without naming them.
-    pub(super) discovered: BTreeSet<Blob>,
+    pub(super) discovered: BTreeSet<SlotKey>,
     may_carry: bool,
+    /// `None` if it may use only sharded databases.
+    pub(super) modes: Option<Modes>,
 }
+
+/// A key's name in one slot. It stands for that name in every database of the slot.
+pub(super) type SlotKey = (SlotId, Blob);
 
 impl Transaction {
     /// Data commands and scripts. Blocking commands do not wait.
     pub fn new(commands: Vec<OwnedCommand>, checks: Vec<Check>, version: Version) -> Self {
-        Self { commands, checks, version, once: None, discovered: BTreeSet::new(), may_carry: false }
+        Self {
+            commands,
+            checks,
+            version,
+            once: None,
+            discovered: BTreeSet::new(),
+            may_carry: false,
+            modes: None,
+        }
     }
 
     /// Lets big collections go between slots in pieces, if all nodes know the steps for that.
     #[must_use]
     pub fn carrying_pieces(self, is_supported: bool) -> Self {
         Self { may_carry: is_supported, ..self }
+    }
+
+    /// Lets it use these unsharded databases too. They ascend by number, and have their homes.
+    #[must_use]
+    pub fn with_unsharded(self, databases: Vec<Database>) -> Self {
+        Self { modes: Some(Modes::spanning(databases)), ..self }
+    }
+
+    /// The slot of a key in a database that may lack its home.
+    pub(super) fn slot_of(&self, database: Database, key: &[u8]) -> SlotId {
+        self.modes.as_ref().map_or_else(|| key_slot(key), |modes| modes.slot_of(database, key))
+    }
+
+    fn places_of<'a>(&self, command: &'a OwnedCommand) -> impl Iterator<Item = (SlotId, &'a [u8])> + use<'a> {
+        places_of(command, self.modes.as_ref())
+    }
+
+    /// As [`needs_copies`]. A slot cannot by itself move a key into or out of an unsharded database.
+    fn needs_copies(&self, command: &OwnedCommand) -> Option<bool> {
+        let crosses = self.modes.as_ref().zip(named_destination(command.spec, command.argv())).is_some_and(
+            |(modes, (to, _))| {
+                let to = modes.route(to);
+                to != command.database && to.home().or(command.database.home()).is_some()
+            },
+        );
+        if crosses { Some(true) } else { needs_copies(command) }
     }
 
     /// A `CO.EXEC ... ANYSLOT`.
@@ -177,6 +217,16 @@ pub(super) fn keys_of(command: &OwnedCommand) -> impl Iterator<Item = &[u8]> {
     command.spec.key_indices(argv).map(move |index| argv.get(index))
 }
 
+/// The keys of a command with their slots, and its destination if that is in another database.
+pub(super) fn places_of<'a>(
+    command: &'a OwnedCommand,
+    modes: Option<&Modes>,
+) -> impl Iterator<Item = (SlotId, &'a [u8])> + use<'a> {
+    let destination = modes.zip(named_destination(command.spec, command.argv()));
+    let destination = destination.map(|(modes, (database, key))| (modes.slot_of(database, key), key));
+    keys_of(command).map(|key| (command.database.slot_of(key), key)).chain(destination)
+}
+
 fn may_write(command: &OwnedCommand) -> bool {
     command.spec.flags.contains(Flags::WRITE)
         || matches!(command.spec.id, CommandId::Eval | CommandId::EvalSha | CommandId::FCall)
@@ -198,27 +248,27 @@ pub(super) fn needs_copies(command: &OwnedCommand) -> Option<bool> {
 }
 
 /// Which commands run on copies, and the keys that they need.
-fn on_copies(transaction: &Transaction) -> (Vec<bool>, BTreeSet<&[u8]>) {
+fn on_copies(transaction: &Transaction) -> (Vec<bool>, BTreeSet<(SlotId, &[u8])>) {
     let commands = &transaction.commands;
-    let needs: Vec<_> = commands.iter().map(needs_copies).collect();
+    let needs: Vec<_> = commands.iter().map(|command| transaction.needs_copies(command)).collect();
     let (mut is_on_copies, mut copied) = (vec![false; commands.len()], BTreeSet::new());
     if needs.iter().all(|needs| *needs == Some(false)) {
         return (is_on_copies, copied);
     }
-    let mut users = BTreeMap::<&[u8], BTreeSet<usize>>::new();
+    let mut users = BTreeMap::<_, BTreeSet<usize>>::new();
     for (index, command) in commands.iter().enumerate() {
-        keys_of(command).for_each(|key| _ = users.entry(key).or_default().insert(index));
+        transaction.places_of(command).for_each(|key| _ = users.entry(key).or_default().insert(index));
     }
-    let is_shared = |index: usize| keys_of(&commands[index]).any(|key| users[key].len() > 1);
+    let is_shared = |index: usize| transaction.places_of(&commands[index]).any(|key| users[&key].len() > 1);
     let mut next: Vec<_> =
         (0..commands.len()).filter(|at| needs[*at].unwrap_or_else(|| is_shared(*at))).collect();
-    let mut keys: Vec<&[u8]> = transaction.discovered.iter().map(|key| &key[..]).collect();
+    let mut keys: Vec<_> = transaction.discovered.iter().map(|(slot, key)| (*slot, &key[..])).collect();
     while !next.is_empty() || !keys.is_empty() {
         for index in next.drain(..).filter(|index| !std::mem::replace(&mut is_on_copies[*index], true)) {
-            keys.extend(keys_of(&commands[index]));
+            keys.extend(transaction.places_of(&commands[index]));
         }
         for key in keys.drain(..).filter(|key| copied.insert(*key)) {
-            next.extend(users.get(key).into_iter().flatten());
+            next.extend(users.get(&key).into_iter().flatten());
         }
     }
     (is_on_copies, copied)
@@ -239,11 +289,14 @@ impl Plan {
         plan.uses_placeholders = transaction.may_carry
             && !copied.is_empty()
             && commands.iter().zip(&is_on_copies).all(|(command, is_on)| !is_on || ignores_values(command));
-        let named = commands.iter().flat_map(keys_of).chain(checks.iter().map(Check::key));
-        for key in named.chain(copied.iter().copied()).collect::<BTreeSet<_>>() {
-            let share = plan.shares.entry(key_slot(key)).or_default();
+        let named = commands
+            .iter()
+            .flat_map(|command| transaction.places_of(command))
+            .chain(checks.iter().map(|check| (check.slot(), check.key())));
+        for (slot, key) in named.chain(copied.iter().copied()).collect::<BTreeSet<_>>() {
+            let share = plan.shares.entry(slot).or_default();
             share.gather.keys.push(key.into());
-            if copied.contains(key) {
+            if copied.contains(&(slot, key)) {
                 share.gather.copied.push(key.into());
                 share.is_staged = true;
             }
@@ -262,7 +315,7 @@ impl Plan {
                 (*version, *version, once.is_none());
         }
         for (index, check) in checks.iter().enumerate() {
-            plan.share(key_slot(check.key())).gather.checks.push((index as u32, check.clone()));
+            plan.share(check.slot()).gather.checks.push((index as u32, check.clone()));
         }
         for (command, is_on_copies) in commands.iter().zip(is_on_copies) {
             let source = if is_on_copies { Source::Copies } else { plan.place(command, *version) };
@@ -290,7 +343,7 @@ impl Plan {
         for command in commands {
             let (argv, mut parts) = (command.argv(), BTreeMap::<SlotId, (Vec<&[u8]>, Vec<usize>)>::new());
             for (position, key) in argv.skip(1).iter().enumerate() {
-                let slot = key_slot(key);
+                let slot = command.database.slot_of(key);
                 let first = *first_slots.entry(shard_of(slot)?).or_insert(slot);
                 plan.shares.entry(first).or_default().slots.push(slot);
                 let (args, positions) = parts.entry(first).or_insert_with(|| (vec![argv.get(0)], Vec::new()));
@@ -351,8 +404,9 @@ impl Plan {
         let (spec, argv) = (command.spec, command.argv());
         let mut by_slot = BTreeMap::<SlotId, (Vec<&[u8]>, Vec<usize>)>::new();
         for (position, index) in spec.key_indices(argv).enumerate() {
-            let part =
-                by_slot.entry(key_slot(argv.get(index))).or_insert_with(|| (vec![argv.get(0)], Vec::new()));
+            let part = by_slot
+                .entry(command.database.slot_of(argv.get(index)))
+                .or_insert_with(|| (vec![argv.get(0)], Vec::new()));
             part.0.extend(argv.skip(index).iter().take(spec.keys.step.into()));
             part.1.push(position);
         }

@@ -6,24 +6,29 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use carousel_commands::keyspace::modes::{Modes, named_destination};
 use carousel_commands::{
     EffectIter, EffectSink, Exec, KeyEvent, LogRoom, Now, Tables, execute_with_events, join_payloads,
     looked_up_keys, looks_up_keys,
 };
-use carousel_protocol::command_table::{CommandId, Flags};
+use carousel_protocol::command_table::{CommandId, Flags, Place};
 use carousel_protocol::resp::{ReplyWriter, Version};
-use carousel_protocol::{SlotId, key_slot};
+use carousel_protocol::{Database, SlotId};
 
 use super::BYTES_MAX;
 use super::message::{Action, Answer, Blob, Gather};
+use super::plan::{SlotKey, places_of};
 use crate::command::OwnedCommand;
-use crate::{RequestRules, ShardConfig};
+use crate::{Refusal, RequestRules, ShardConfig};
 
 const CHANGES_TOO_LONG: &str = crate::sharding_error!(
     "LIMIT The changes that this command sends between nodes exceed 64 MiB. Give its keys the same hash tag"
 );
 const NOT_ON_COPIES: &str =
     crate::sharding_error!("ERR CO.* commands cannot use the keys of a script or command over several slots");
+
+const NOT_ACROSS_DATABASES: &str = "ERR A transaction or script over several databases cannot run CO.* commands, or commands on all keys. \
+                                    Nothing was changed";
 
 /// A search stops at this many keys, because a loop may not end without their real values.
 const FOUND_KEYS_MAX: usize = 10_000;
@@ -34,10 +39,11 @@ pub struct Computation {
     pub commands: Vec<OwnedCommand>,
     /// The protocol version of their replies.
     pub version: Version,
-    pub(super) keys: BTreeSet<Blob>,
+    pub(super) keys: BTreeSet<SlotKey>,
     /// A search needs the values of the keys that it finds.
     pub(super) fetches: bool,
     pub(super) copies: Vec<(SlotId, Blob)>,
+    pub(super) modes: Option<Modes>,
 }
 
 impl Computation {
@@ -58,7 +64,7 @@ pub(super) struct Changes {
 
 pub(super) enum Stop {
     /// The commands use these keys without naming them. They must run again with them.
-    Needs(BTreeSet<Blob>),
+    Needs(BTreeSet<SlotKey>),
     Refused(String),
 }
 
@@ -68,10 +74,11 @@ pub struct Workspace {
     tables: Tables,
     effects: EffectSink,
     events: Vec<KeyEvent>,
-    keys: BTreeSet<Blob>,
+    keys: BTreeSet<SlotKey>,
     /// The other keys that the commands have used.
-    found: BTreeSet<Blob>,
+    found: BTreeSet<SlotKey>,
     fetches: bool,
+    databases: Vec<Database>,
     refusal: Option<String>,
     database_count: u16,
     value_bytes_max: usize,
@@ -89,17 +96,14 @@ pub(crate) fn new_workspace(
 ) -> Workspace {
     let (mut copied, mut changes) = (Tables::for_copies(*tables.hasher()), EffectSink::new());
     copied.refuse_extensions(tables.extensions_refusal());
-    // `COPY` and `MOVE` refuse these databases. Their homes are left out, because each copy belongs to the slot of its name.
-    copied.modes = tables.modes.for_copies();
+    copied.modes = computation.modes.take().unwrap_or_else(|| tables.modes.for_copies());
     copied.set_bytes_max(Some(tables.bytes_max()));
     copied.set_dice(tables.roll());
     copied.begin_command(now.unix_ms, true);
     changes.set_recording(true);
     changes.set_event_classes(effects.event_classes());
     for (slot, copies) in std::mem::take(&mut computation.copies) {
-        for (database, effect) in EffectIter::new(&copies).map_while(Result::ok) {
-            copied.apply(slot, database, &effect);
-        }
+        add_copies(&mut copied, slot, &copies);
     }
     Workspace {
         now,
@@ -109,6 +113,7 @@ pub(crate) fn new_workspace(
         keys: std::mem::take(&mut computation.keys),
         found: BTreeSet::new(),
         fetches: computation.fetches,
+        databases: Vec::new(),
         refusal: None,
         database_count: config.options.databases,
         value_bytes_max: rules.value_bytes_max,
@@ -116,7 +121,21 @@ pub(crate) fn new_workspace(
     }
 }
 
+/// A slot sends a name's keys of all databases. During a change of mode, some of those belong in other slots.
+fn add_copies(tables: &mut Tables, slot: SlotId, copies: &[u8]) {
+    for (database, effect) in EffectIter::new(copies).map_while(Result::ok) {
+        if effect.key().is_none_or(|key| tables.modes.slot_of(database, key) == slot) {
+            tables.apply(slot, database, &effect);
+        }
+    }
+}
+
 impl Workspace {
+    /// The databases that its commands have used, in the modes by which their keys were looked for.
+    pub fn databases(&self) -> &[Database] {
+        &self.databases
+    }
+
     /// The time at which all its commands run.
     pub fn now(&self) -> Now {
         self.now
@@ -142,13 +161,13 @@ impl Workspace {
         if !self.fetches {
             return Vec::new();
         }
-        let argv = command.argv();
-        let keys: BTreeSet<Blob> =
-            command.spec.key_indices(argv).map(|index| argv.get(index).into()).collect();
+        let keys = self.named_keys(command);
         let mut by_slot = BTreeMap::<_, Gather>::new();
-        for key in keys.into_iter().filter(|key| !self.keys.contains(key) && !self.found.contains(key)) {
+        for (slot, key) in
+            keys.into_iter().filter(|key| !self.keys.contains(key) && !self.found.contains(key))
+        {
             // Without `Gather::keys`, the read does not wait for a key that is held.
-            by_slot.entry(key_slot(&key)).or_default().copied.push(key);
+            by_slot.entry(slot).or_default().copied.push(key);
         }
         by_slot.into_iter().map(|(slot, gather)| (slot, Action::Read(gather))).collect()
     }
@@ -156,15 +175,14 @@ impl Workspace {
     /// Takes the answer to one of those steps.
     pub fn add_fetched(&mut self, slot: SlotId, answer: &Answer) {
         if let Answer::Vote(vote) = answer {
-            for (database, effect) in EffectIter::new(&vote.copies).map_while(Result::ok) {
-                self.tables.apply(slot, database, &effect);
-            }
+            add_copies(&mut self.tables, slot, &vote.copies);
         }
     }
 
     /// Executes a data command, and appends its reply.
     pub fn execute(&mut self, command: &OwnedCommand, version: Version, out: &mut Vec<u8>) {
         let (spec, argv, start) = (command.spec, command.argv(), out.len());
+        self.check_databases(command);
         self.check_keys(command);
         if spec.id.is_coordination() || self.is_stopped() {
             return ReplyWriter::new(out, version).error(NOT_ON_COPIES);
@@ -176,8 +194,10 @@ impl Workspace {
             tables: &mut self.tables,
             effects: &mut self.effects,
             reply: ReplyWriter::new(out, version).up_to(start + self.reply_bytes_max),
-            slot: key_slot(spec.key_indices(argv).next().map_or(b"", |index| argv.get(index))),
-            database: command.database,
+            slot: command
+                .database
+                .slot_of(spec.key_indices(argv).next().map_or(b"", |index| argv.get(index))),
+            database: command.database.plain(),
             database_count: self.database_count,
             value_bytes_max: self.value_bytes_max,
             owned: &|_| true,
@@ -197,13 +217,38 @@ impl Workspace {
         }
     }
 
+    fn named_keys(&self, command: &OwnedCommand) -> BTreeSet<SlotKey> {
+        places_of(command, Some(&self.tables.modes)).map(|(slot, key)| (slot, key.into())).collect()
+    }
+
+    /// Records the databases of the command, and refuses one that copies cannot serve.
+    fn check_databases(&mut self, command: &OwnedCommand) {
+        let OwnedCommand { spec, database, .. } = *command;
+        let destination =
+            named_destination(spec, command.argv()).map(|(other, _)| self.tables.modes.route(other));
+        for database in destination.into_iter().chain([database]) {
+            if !self.databases.contains(&database) {
+                self.databases.push(database);
+            }
+        }
+        let names_its_keys =
+            matches!(spec.place, Place::Key | Place::Blocking) && !spec.routes_by_other_than_keys();
+        if self.tables.modes.route(database) != database {
+            self.refuse(&Refusal::ModeChange(database).into_text());
+        } else if database.home().is_some() && (spec.id.is_coordination() || !names_its_keys) {
+            self.refuse(NOT_ACROSS_DATABASES);
+        }
+    }
+
     /// Records the keys of the command that were not copied.
     fn check_keys(&mut self, command: &OwnedCommand) {
         let (spec, argv) = (command.spec, command.argv());
-        let mut used: BTreeSet<Blob> = spec.key_indices(argv).map(|index| argv.get(index).into()).collect();
+        let mut used = self.named_keys(command);
         if matches!(spec.id, CommandId::Sort | CommandId::SortRo) && looks_up_keys(spec, argv) {
-            match looked_up_keys(spec, command.database, argv, &self.tables, self.now.unix_ms) {
-                Some(keys) => used.extend(keys.into_iter().map(Blob)),
+            match looked_up_keys(spec, command.database.plain(), argv, &self.tables, self.now.unix_ms) {
+                Some(keys) => {
+                    used.extend(keys.into_iter().map(|key| (command.database.slot_of(&key), Blob(key))))
+                }
                 None => self.refuse(crate::sharding_error!("LIMIT This SORT looks up too many keys")),
             }
         }

@@ -5,10 +5,10 @@ use carousel_cluster::planted::{Bug, is_planted};
 use carousel_commands::{
     BatchEnd, CommandError, EffectIter, Exec, KeyPlace, LogRoom, Now, condition_holds, with_fixed_ids,
 };
+use carousel_protocol::SlotId;
 use carousel_protocol::command_table::Flags;
 use carousel_protocol::command_table::coordination::Condition;
 use carousel_protocol::resp::{ReplyWriter, Version};
-use carousel_protocol::{SlotId, key_slot};
 
 use crate::command::{OwnedCommand, ReserveLog};
 use crate::distributed::holds::holder_of_key;
@@ -144,9 +144,7 @@ impl Shard {
         // A repeated `Decide` must get its answer, whatever has become of the memory.
         let is_repeat = matches!(action, Action::Decide { id, .. } if record_of(&self.tables, slot, *id).is_none_or(|it| it.decision.is_some()));
         if let Some(work) = action.work().filter(|_| !is_repeat) {
-            if !self.tables.modes.are_all_sharded() {
-                work.databases().try_for_each(|database| self.admit_database(database, true))?;
-            }
+            self.admit_work_by_modes(slot, work)?;
             if work.refuses_locks && work.commands.iter().any(|command| self.is_write_of_lock(command)) {
                 return Err(Refusal::Answer(CommandError::WrongType.to_string()));
             }
@@ -170,6 +168,17 @@ impl Shard {
             true => room(self.turn_log_bytes() + bytes).map_err(Refusal::of_log),
             false => Ok(()),
         }
+    }
+
+    /// Refuses work whose coordinator has placed a key by another mode of its database.
+    fn admit_work_by_modes(&self, slot: SlotId, work: &Work) -> Result<(), Refusal> {
+        work.commands.iter().try_for_each(|command| self.admit_database(command.database, true))?;
+        let modes = &self.tables.modes;
+        let is_misplaced =
+            |&(database, key): &(_, &[u8])| modes.slot_of(database, key) != slot || modes.is_frozen(database);
+        work.changed_keys()
+            .find(is_misplaced)
+            .map_or(Ok(()), |(database, _)| Err(Refusal::ModeChange(database)))
     }
 
     fn run_step(
@@ -421,7 +430,7 @@ impl Shard {
         }
         let answer = match action {
             Action::ReadAcross { reads, version, .. } => {
-                let first_slot = |read: &OwnedCommand| key_slot(read.argv().get(1));
+                let first_slot = |read: &OwnedCommand| read.database.slot_of(read.argv().get(1));
                 for read in reads {
                     self.admit_database(read.database, false)?;
                     self.admit_keys(read.spec, (first_slot(read), read.database), read.argv())?;

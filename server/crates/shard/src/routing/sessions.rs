@@ -69,7 +69,7 @@ impl Shard {
     /// Whether the command is a plain write, and one of its keys on this shard is a lock.
     pub fn is_write_of_lock(&self, command: &OwnedCommand) -> bool {
         self.tables.has_coordination()
-            && writes_lock(&self.tables, command.spec, command.database, command.argv())
+            && writes_lock(&self.tables, command.spec, command.database.plain(), command.argv())
     }
 
     /// Starts the timers of a slot that has begun to be served, and stops those of one that is not.

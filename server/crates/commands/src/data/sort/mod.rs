@@ -9,9 +9,9 @@ mod pattern;
 
 use std::collections::BTreeSet;
 
+use carousel_protocol::Database;
 use carousel_protocol::command_table::CommandSpec;
 use carousel_protocol::resp::Argv;
-use carousel_protocol::{Database, key_slot};
 use carousel_store::{Item, Value};
 
 use super::double::read_c_double;
@@ -93,7 +93,7 @@ pub fn looked_up_keys(
 ) -> Option<BTreeSet<Vec<u8>>> {
     let Ok(options) = Options::parse(spec, argv, None) else { return Some(BTreeSet::new()) };
     let key = argv.get(1);
-    let at = tables.key_at(key_slot(key), database, key);
+    let at = tables.key_at(tables.modes.slot_of(database, key), database, key);
     let elements = elements(tables.peek(at, key, now_ms).map(|entry| entry.value())).unwrap_or_default();
     let patterns: Vec<_> =
         options.by.iter().chain(&options.gets).filter(|pattern| !pattern.is_constant()).collect();

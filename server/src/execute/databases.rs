@@ -1,0 +1,26 @@
+//! Which requests use an unsharded database and another one. They need a transaction across nodes.
+
+use carousel_cluster::config::Feature;
+use carousel_commands::keyspace::modes::named_destination;
+
+use super::observe::Seen;
+use crate::worker::ShardHandle;
+
+/// The error for a script that can no longer start again as such a transaction.
+pub(crate) const TOO_LATE_FOR_DATABASE: &str = "ERR This script has written or published, and cannot use other databases now. \
+    Spell out SELECT, MOVE or COPY in its redis.call, and use no command on all keys";
+
+/// # Errors
+/// The text of the error reply, while older nodes cannot take part.
+pub(crate) fn admit_several(handle: &ShardHandle) -> Result<(), String> {
+    handle.node.map().state.require(Feature::SeveralDatabases).map_err(|error| format!("ERR {error}"))
+}
+
+/// Whether a command moves or copies a key into or out of an unsharded database, and may.
+#[inline]
+pub(crate) fn crosses_databases(handle: &ShardHandle, (spec, argv, from): Seen<'_>) -> bool {
+    named_destination(spec, argv).is_some_and(|(to, _)| {
+        let to = handle.node.map().state.databases.route(to);
+        to != from && to.home().or(from.home()).is_some() && admit_several(handle).is_ok()
+    })
+}

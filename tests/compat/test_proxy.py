@@ -338,7 +338,9 @@ def test_a_bad_batch_is_refused_and_changes_nothing(proxy_trio, connect, keys):
             ):
                 assert raw.call("CO.EXEC", keys[0], *words).startswith(error), words
         assert direct.call("CLIENT", "QUORUM", "W", 3) == OK
-        assert direct.call("CO.EXEC", keys[0], "ONCE", session, 3, "ANYSLOT", "DO", 3, "SET", keys[1], 1).startswith(b"*")
+        assert direct.call("CO.EXEC", keys[0], "ONCE", session, 3, "ANYSLOT", "DO", 3, "SET", keys[1], 1).startswith(
+            b"*"
+        )
         assert elsewhere.call("CO.EXEC", keys[0], "ONCE", session, 2, "ANYSLOT", *write).startswith(b"-MOVED ")
     assert proxy.call("DBSIZE") == b":1\r\n" and proxy.call("GET", keys[1]) == b"$1\r\n1\r\n"
     assert_free(proxy, keys)

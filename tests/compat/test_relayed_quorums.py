@@ -81,7 +81,11 @@ def assert_writes_need_third_copy(ports, tags, running, third):
 def test_each_kind_of_write_waits_for_the_connections_quorum_at_any_node():
     with standalone() as (_, primary, replica, third):
         with connect(replica.port, "W", 3) as client:
-            assert client.pipeline(("SET", "a", 1), ("FLUSHALL",), ("CLIENT", "QUORUM")) == ["OK", "OK", ["w", 3, "r", 2]]
+            assert client.pipeline(("SET", "a", 1), ("FLUSHALL",), ("CLIENT", "QUORUM")) == [
+                "OK",
+                "OK",
+                ["w", 3, "r", 2],
+            ]
         assert_writes_need_third_copy([primary.port, replica.port], ["{a}", "{b}"], [primary, replica], third)
 
 
@@ -157,7 +161,9 @@ def test_only_eventual_reads_go_on_without_the_primary(mode):
             cluster.admin("database", "shard", 0)
         with Client(cluster.nodes[0].port) as plain:
             assert plain.pipeline(("SET", "key", 1), ("WAIT", 2, 0)) == ["OK", 2]
-            primary = eventually("a node executes", lambda: next((n for n in cluster.nodes if is_read_at(n, plain)), None))
+            primary = eventually(
+                "a node executes", lambda: next((n for n in cluster.nodes if is_read_at(n, plain)), None)
+            )
         replica = next(node for node in cluster.nodes if node is not primary)
         with ExitStack() as stack:
             eventual, watching = (stack.enter_context(connect(replica.port, "R", 1, readonly=True)) for _ in range(2))

@@ -39,7 +39,9 @@ def requests_between(own, other):
     yield [("EVAL", select_first, 0, other), ("EVAL", "return redis.call('MOVE', KEYS[1], ARGV[1])", 1, "d", other)]
     yield multi(("INCR", "n"), ("SELECT", other), ("INCR", "n"), ("MGET", "k", "c", "d"), ("SELECT", own))
     yield multi(("MGET", "k", "n"), ("SELECT", other), ("MGET", "k", "n"), ("SELECT", own))
-    yield multi(("SADD", "s", 2, 1), ("MOVE", "s", other), ("SELECT", other), ("SORT", "s", "GET", "*"), ("SELECT", own))
+    yield multi(
+        ("SADD", "s", 2, 1), ("MOVE", "s", other), ("SELECT", other), ("SORT", "s", "GET", "*"), ("SELECT", own)
+    )
     for change in (("GET", "w"), ("SET", "w", 1)):
         yield [("WATCH", "w"), change, ("SELECT", other), *multi(("INCR", "w")), ("SELECT", own)]
     if own != SHARDED:

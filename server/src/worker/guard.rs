@@ -119,7 +119,8 @@ impl LogSpace<'_> {
 
 /// Keeps a shard's mutex from one guard to the next. Unlike a guard it borrows nothing, so it can move to a script's stack.
 ///
-/// While it lives, the thread may enter only this shard. Entering another, or suspending the task, panics.
+/// While it lives, the thread may enter only this shard. Entering another panics, and so does suspending a script. On a node
+/// with several shards, any other wait panics at the end of the iteration.
 pub(crate) struct KeptShard {
     pub(crate) id: ShardId,
     handle: Rc<ShardHandle>,

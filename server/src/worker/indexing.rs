@@ -43,6 +43,9 @@ pub(super) struct Indexing {
 }
 
 /// The shard and the event loop, as one piece of search work sees them.
+///
+/// Keys must change only while that work pauses. Each method enters this thread's shard anew, so this relies on the mutex staying
+/// cached in between: search enters no other shard. It cannot keep a guard, because it also waits for the locks of indexes.
 pub(crate) struct SearchHost<'a> {
     handle: &'a ShardHandle,
     until_ns: u64,

@@ -68,10 +68,10 @@ impl ShardHandle {
     /// Ends the last iteration. Returns whether the log was closed cleanly.
     pub(super) fn stop(&self) -> bool {
         self.is_running.set(false);
+        self.enter_own().phase = Phase::Closed;
         // The server's last log line uses these counters to report unsaved changes.
         self.publish_metrics();
         let mut shard = self.enter_own();
-        shard.phase = Phase::Closed;
         let Some(log) = shard.log.take() else { return true };
         if !shard.core.config.has_begun() {
             // Nothing was written, so the previous process's marks are still right for the next start.

@@ -88,7 +88,9 @@ impl Publisher {
 
 impl ShardGuard<'_> {
     fn publish_incomplete_copies(&self) {
-        self.handle.metrics.copies_not_whole.set(self.core.stats().copies_not_whole() as u64);
+        self.handle.node.shards[self.id.index()]
+            .copies_not_whole
+            .set(self.core.stats().copies_not_whole() as u64);
     }
 
     /// Figures that change whenever the key counts or the replicas' lag may have changed.

@@ -1,7 +1,7 @@
 //! The mutex around each shard's state, and one thread's access to those states.
 //!
 //! Requests in a row mostly use the same shard. So the mutex is *cached*: it stays locked after a [guard](super::guard) is dropped,
-//! until the thread needs another one, sends replies, polls for I/O or sleeps. That only saves time, and no code may rely on it.
+//! until the thread needs another one, sends replies, polls for I/O or sleeps. Only [search](super::SearchHost) relies on that.
 //! See `docs/decisions/0023-any-thread-uses-any-shard.md`.
 
 use std::cell::{Cell, RefCell, RefMut};
@@ -197,7 +197,7 @@ impl States {
 
     #[inline]
     pub(super) fn set_kept(&self, is_kept: bool) {
-        self.is_kept.set(is_kept);
+        assert_ne!(self.is_kept.replace(is_kept), is_kept, "a thread keeps one shard at a time");
     }
 
     #[inline(never)]

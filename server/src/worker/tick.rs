@@ -41,7 +41,8 @@ impl ShardGuard<'_> {
 
     /// Also tells the primaries of a full log, and the control thread of stalled replicas.
     fn tick_replication(&mut self, now: Now) {
-        let ShardHandle { metrics, node, .. } = self.handle;
+        let node = &self.handle.node;
+        let metrics = &node.shards[self.id.index()];
         // Neither a primary's records nor a script's writes would find the disk full in time.
         let is_in_use = metrics.log_written.get() >= IDLE_LOG_BYTES || metrics.log_full.get() > 0;
         let is_full = is_in_use && self.log_space().reserve(limits::LOG_REMOVALS_BYTES + 1).is_err();

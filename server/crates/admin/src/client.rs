@@ -56,6 +56,8 @@ pub(super) fn client(
                 "OFF" => session.choose_routing(Routing::ByCluster),
                 "CLUSTER" => session.choose_routing(Routing::Redirect),
                 "ALL" => session.choose_routing(Routing::Relay),
+                // `ON` ends `ALL`, and leaves `CLUSTER`.
+                _ if session.is_proxy() => session.choose_routing(Routing::ByCluster),
                 _ => {}
             }
             reply.ok();

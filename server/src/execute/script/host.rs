@@ -467,6 +467,7 @@ impl carousel_script::Host for Host<'_> {
         if is_busy {
             run.mark_busy();
         }
+        // An inline transaction has kept its shard until now. Both yields exchange that for slot locks.
         match (self.is_replicated, is_busy) {
             (false, _) => self.suspender.wait(self.context.transaction().yield_now()),
             (true, true) => self.suspender.wait(self.context.transaction().yield_frozen()),

@@ -4,11 +4,13 @@ import signal
 from contextlib import ExitStack, contextmanager
 
 import pytest
+from redis.crc import key_slot
 
 import harness
 from deployment import primary_of
 from harness import eventually
 from ports import Client, Error, ask, info, multi, tags_at
+from test_quorums import ranges
 
 SET_ALL = "for _, key in ipairs(KEYS) do redis.call('SET', key, 1) end return 1"
 
@@ -96,6 +98,40 @@ def test_the_proxy_port_counts_the_copies_of_transactions_across_nodes():
         assert_writes_need_third_copy([second.proxy_port], tags, [first, second], third)
 
 
+def test_a_repeated_request_waits_for_the_copies_of_its_first_attempt():
+    with standalone() as (_, primary, replica, third), connect(replica.port, "W", 3) as client:
+        once = ("CO.EXEC", "key", "ONCE", client.call("CO.OPEN", "key", 60_000), 1, "DO", 2, "INCR", "key")
+        third.suspend()
+        assert ask(primary.port, *once)[-1] == [1]
+        set_write_timeout([primary, replica], 300)
+        assert all(map(code, last_replies(replica.port, [[once], multi(once)], "W", 3)))
+        third.child.send_signal(signal.SIGCONT)
+        assert eventually("it has its copies", lambda: not code(reply := client.call(*once)) and reply)[-1] == [1]
+
+
+def test_a_batch_on_any_slots_counts_the_copies_of_them_all():
+    with harness.Cluster(proxy=True).create(4) as cluster:
+        first, *_, last = cluster.nodes
+        runs = ranges(first)
+
+        def key_with(is_wanted):
+            slots = {
+                slot for run in runs if is_wanted(run["replicas"]) for slot in range(run["first"], run["last"] + 1)
+            }
+            return next(key for key in map(str, range(1000)) if key_slot(key.encode()) in slots)
+
+        whole = key_with(lambda nodes: last.address not in nodes)
+        lacking = key_with(lambda nodes: last.address in nodes[1:])
+        with connect(first.proxy_port, "W", 3) as client:
+            session = client.call("CO.OPEN", whole, 60_000)
+            last.suspend()
+            client.send(("CO.EXEC", whole, "ONCE", session, 1, "ANYSLOT", "DO", 2, "INCR", lacking))
+            eventually("it is committed", lambda: ask(first.proxy_port, "GET", lacking) == "1")
+            assert not client.has_input(0.3)
+            last.child.send_signal(signal.SIGCONT)
+            assert client.reply()[-1] == [1]
+
+
 def test_a_blocked_pop_waits_for_the_quorum_too():
     with standalone() as (_, primary, replica, third), connect(primary.port, "W", 3) as worker:
         worker.send(("BLPOP", "jobs", 0))
@@ -152,6 +188,8 @@ def test_strong_reads_at_a_copy_keep_the_order_of_a_pipeline():
             replies = client.pipeline(("GET", "key"), ("INCR", "key"), ("WAIT", 0, 0), ("GET", "key"))
             assert [replies[0], replies[3]] == [str(value), str(value + 1)]
         assert client.pipeline(("INCR", "key"), ("MGET", "key", "other"), ("DBSIZE",)) == [101, ["101", None], 1]
+        assert client.call("CLIENT", "QUORUM", "W", 1) == "OK"
+        assert not is_read_at(replica, client), "the copy may lack a write that has been acknowledged"
 
 
 @pytest.mark.parametrize("mode", ["unsharded", pytest.param("sharded", marks=pytest.mark.long)])

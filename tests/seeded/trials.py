@@ -276,7 +276,7 @@ class Quorums(Trials):
             running, disturbances = self.running(), scene.disturbances
             before, *_, written, _, after = await connection.pipeline([("GET", key), *write, gap, ("GET", key)])
             running |= self.running()
-        if isinstance(written, Error) and written.code == "EXECABORT" or not self.succeeded(before, written, after):
+        if (isinstance(written, Error) and written.code == "EXECABORT") or not self.succeeded(before, written, after):
             return False
         assert len(running) >= copies or scene.disturbances != disturbances, f"only {running} have {write}"
         assert [before, after] == [None, "1"], f"the reads around {write} give {before} and {after}"

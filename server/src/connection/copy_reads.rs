@@ -61,7 +61,12 @@ impl Connection {
         if needs_primary || self.is_primary_of(slot) {
             return None;
         }
-        if self.outbox.is_relay_idle() {
+        // With a low W, the connection's own writes are acknowledged before a copy shows them.
+        let has_early_replies = self
+            .session
+            .write_quorum
+            .is_some_and(|own| usize::from(own) < self.handle.node.map().write_quorum());
+        if self.outbox.is_relay_idle() && !has_early_replies {
             self.copy_reads.resume(now);
         } else if self.session.consistency().read_quorum != Some(1) {
             return None;

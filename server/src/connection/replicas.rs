@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use carousel_admin::{replicas_acknowledging, replicas_wanted};
 use carousel_cluster::config::Feature;
+use carousel_protocol::command_table::coordination::Batch;
 use carousel_protocol::command_table::{CommandId, CommandSpec};
 use carousel_protocol::resp::Argv;
 use carousel_protocol::{ShardId, SlotId};
@@ -105,6 +106,11 @@ impl Connection {
             Some(home) if command.spec.id != CommandId::FlushAll => vec![home],
             _ => key_slots(command.spec, command.argv()).collect(),
         };
+        if command.spec.id == CommandId::CoExec
+            && let Ok(batch) = Batch::parse(command.argv())
+        {
+            slots.extend(batch.commands.iter().flat_map(|(spec, argv)| key_slots(spec, *argv)));
+        }
         if slots.is_empty() {
             slots.extend(SlotId::all());
         }

@@ -115,8 +115,8 @@ impl Connection {
         if let Plan::Reject(rejection) = plan {
             return self.reject(rejection, spec, argv);
         }
-        if spec.id == CommandId::CoOpen {
-            self.handle.enter_own().core.config.admit_session_options(argv.len())?;
+        if matches!(spec.id, CommandId::CoOpen | CommandId::FlushAll | CommandId::FlushDb) {
+            self.handle.enter_own().core.config.admit_session_options(spec.id, argv)?;
         }
         if self.session.is_resp2_subscriber()
             && let Some(text) = carousel_admin::pubsub::refusal(spec, argv)

@@ -322,6 +322,9 @@ impl Execution {
                     &mut results.out,
                 ));
                 let Some(waits) = executed.await? else { return Ok(Status::NeedsOtherSlots) };
+                if let Some(copies) = requests.write_quorum(self.next).filter(|_| waits.is_empty()) {
+                    results.wait_for(handle.enter(*shard).core.slots.wait_for_copies(request.slot, copies));
+                }
                 for (other, wait) in waits {
                     // Only a node without other members lets a request reach another shard.
                     if other == *shard {

@@ -107,7 +107,9 @@ impl Destination {
     pub async fn flush_with_sessions(&self) -> Result<()> {
         match self.on_each_primary(&[b"FLUSHALL", b"ENDSESSIONS"]).await {
             // While a node lacks the option, no session outlives a flush.
-            Err(error) if Code::behind(&error) == Code::Syntax => self.flush().await,
+            Err(error) if matches!(Code::behind(&error), Code::Syntax | Code::NeedsUpgrade) => {
+                self.flush().await
+            }
             result => result.map(drop),
         }
     }

@@ -6,6 +6,8 @@ use std::sync::Arc;
 use carousel_cluster::config::{ClusterState, Feature, MemberStatus};
 use carousel_cluster::quorum;
 use carousel_commands::Now;
+use carousel_protocol::command_table::CommandId;
+use carousel_protocol::resp::Argv;
 use carousel_protocol::{Epoch, Incarnation, NodeId, ShardId, SlotId};
 use carousel_store::Packing;
 
@@ -82,13 +84,17 @@ impl ShardConfig {
         supported.map_err(|error| Refusal::Answer(format!("ERR {error}")))
     }
 
-    /// Checks that all members know the options of a `CO.OPEN` with so many arguments. It must not be relayed otherwise,
-    /// because an older node drops the link on which it arrives.
+    /// Checks that all members know the `NOFLUSH` of a `CO.OPEN`, or the `ENDSESSIONS` of a flush. The command must not be relayed
+    /// otherwise: an older node would drop the link, or keep its part of the keys.
     ///
     /// # Errors
     /// Some member may run an older build.
-    pub fn admit_session_options(&self, argument_count: usize) -> Result<(), Refusal> {
-        if argument_count > 3 { self.require(Feature::NoFlush) } else { Ok(()) }
+    pub fn admit_session_options(&self, command: CommandId, argv: Argv<'_>) -> Result<(), Refusal> {
+        let has_option = match command {
+            CommandId::CoOpen => argv.len() > 3,
+            _ => argv.iter().any(|arg| arg.eq_ignore_ascii_case(b"ENDSESSIONS")),
+        };
+        if has_option { self.require(Feature::NoFlush) } else { Ok(()) }
     }
 
     #[inline]

@@ -94,6 +94,9 @@ impl Shard {
         };
         admit_write_quorum(&self.slots, slot, copies)?;
         let hold = self.execute(now, request, out, room)?;
+        if hold == CommitWait::None {
+            return Ok(self.slots.wait_for_copies(slot, copies));
+        }
         // Without a lease this node may have been replaced already, and an early reply would be certain to be lost.
         let (CommitWait::Commit { slot, seq, reign }, false) =
             (hold, self.config.lease.has_expired || is_coordination)
@@ -159,7 +162,7 @@ impl Shard {
         if request.spec.id.is_coordination() {
             self.config.require(Feature::Coordination)?;
             if request.spec.id == CommandId::CoOpen {
-                self.config.admit_session_options(request.argv.len())?;
+                self.config.admit_session_options(request.spec.id, request.argv)?;
             }
         }
 

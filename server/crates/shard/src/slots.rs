@@ -104,6 +104,18 @@ impl Slots {
         CommitWait::Commit { slot, seq: state.last_seq, reign: state.reign() }
     }
 
+    /// What a write waits for whose connection has its own W. A repeated request changes nothing, but the committed record of its
+    /// first attempt may still lack copies.
+    pub fn wait_for_copies(&self, slot: SlotId, copies: u8) -> CommitWait {
+        let state = self.slot(slot);
+        match state.lead() {
+            Some(_) => {
+                CommitWait::Commit { slot, seq: state.last_seq, reign: state.reign() }.at_least(Some(copies))
+            }
+            None => CommitWait::None,
+        }
+    }
+
     /// The last seq of each slot, for [`crate::feed::LoneHistory::begin`].
     pub fn last_seqs(&self) -> Positions {
         self.ids().map(|slot| (slot, Position { epoch: Epoch(0), seq: self.slot(slot).last_seq })).collect()

@@ -115,8 +115,13 @@ fn the_option_waits_for_the_last_upgrade() {
         apply(&mut state, &ConfigCommand::RaisePeerVersion(version));
         shard.apply_map(Arc::new(state.clone()), Some(Incarnation(1)));
         write_log(&mut shard);
-        assert_eq!(shard.config.admit_session_options(3), Ok(()));
-        let admitted = format!("{:?}", shard.config.admit_session_options(4));
+        let admit = |line| {
+            let command = crate::testing::request(line);
+            shard.config.admit_session_options(command.spec.id, command.argv())
+        };
+        assert_eq!([admit("CO.OPEN key 1000"), admit("FLUSHALL ASYNC")], [Ok(()), Ok(())]);
+        assert_eq!(admit("FLUSHALL ENDSESSIONS"), admit("CO.OPEN key 1000 NOFLUSH"));
+        let admitted = format!("{:?}", admit("CO.OPEN key 1000 NOFLUSH"));
         assert_eq!(admitted.contains("ERR Sessions with NOFLUSH need peer protocol 8"), version == 7);
     }
 }

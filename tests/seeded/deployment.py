@@ -162,6 +162,13 @@ class Deployment:
         databases = json.loads(reply)["databases"] if isinstance(reply, str) else []
         return next((entry.get("slot") for entry in databases if entry["number"] == self.database), None)
 
+    async def map_versions(self) -> set[int | None]:
+        """The versions of the map that the nodes have. `None` stands for a node that does not say."""
+        if not self.is_cluster:
+            return {0}
+        replies = await asyncio.gather(*(ask(host, "CAROUSEL", "STATUS") for host in self.hosts))
+        return {None if isinstance(reply, Error) else json.loads(reply)["config_version"] for reply in replies}
+
     async def await_answers(self, nodes: list[Node]) -> None:
         deadline = elapsed_s() + RECOVERY_LIMIT_S
         for node in nodes:

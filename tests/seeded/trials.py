@@ -168,7 +168,7 @@ class Turns(Trials):
         scene, key = self.scene, self.scene.new_key("turns")
         if scene.is_disturbed:
             return False
-        disturbances = scene.disturbances
+        disturbances, versions = scene.disturbances, await scene.deployment.map_versions()
         with ExitStack() as stack:
             producer, *workers = (stack.enter_context(scene.any_endpoint().connection()) for _ in range(5))
             latecomers = [stack.enter_context(endpoint.connection()) for endpoint in scene.endpoints()]
@@ -186,6 +186,8 @@ class Turns(Trials):
                 await producer.call("RPUSH", key, *(["spare"] * len(workers)))
             replies = await pops
         keeps_order = not scene.deployment.is_cluster or await scene.deployment.home_slot() is not None
+        # Even a healthy cluster hands slots back to their preferred primary, where the clients then block anew.
+        keeps_order &= len(versions | await scene.deployment.map_versions()) == 1
         if not self.succeeded(pushed, *late, *replies) or scene.is_disturbed or scene.disturbances != disturbances:
             return False
         assert not (any(late) and were_blocked and keeps_order), (

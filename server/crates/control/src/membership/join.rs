@@ -27,6 +27,7 @@ use crate::membership::moves::member_named;
 use crate::membership::probe::{Probe, call_within, has_joined, probe, release, reserve};
 use crate::membership::reservation::RESERVATION;
 use crate::node_rpc::stats_here;
+use crate::report::databases::WithDatabases;
 use crate::report::status::notes;
 use crate::run::Control;
 use crate::startup::upgrade::check_newcomer;
@@ -227,13 +228,13 @@ impl Control {
         address: String,
         replace: Option<String>,
         dry_run: bool,
-    ) -> Result<MembersChanged> {
+    ) -> Result<WithDatabases<MembersChanged>> {
         let _one_at_a_time = self.joining.lock().await;
         let state = self.cluster()?;
         let newcomers = self.probe_newcomers(&[address]).await?;
         let Newcomer { address, spec, probe } = &newcomers[0];
         if state.members.contains_key(&spec.id) {
-            return self.resume_joining(&state, &newcomers[0], dry_run).await;
+            return self.resume_joining(&state, &newcomers[0], dry_run).await.map(Into::into);
         }
         let old = replace.map(|name| member_named(&state, &name)).transpose()?;
         check_address_is_free(&state, spec, old).await?;
@@ -265,7 +266,7 @@ impl Control {
             changed = outcome?;
             self.wait_until_joined(address).await?;
         }
-        changed.notes.extend(stray_keys);
+        changed.reply.notes.extend(stray_keys);
         Ok(changed)
     }
 

@@ -12,6 +12,7 @@ use carousel_protocol::admin::{Bandwidth, Cancelled, MembersChanged, Plan, PlanN
 use crate::error::{RequestError, Result};
 use crate::membership::error::MoveError;
 use crate::membership::sizes::Measurement;
+use crate::report::databases::WithDatabases;
 use crate::report::status::{can_fail_over, notes, slots_in};
 use crate::run::Control;
 
@@ -20,11 +21,16 @@ const ATTEMPTS: u32 = 5;
 const NEWER_STATE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Control {
-    pub(crate) async fn rebalance(&self, dry_run: bool) -> Result<Plan> {
+    pub(crate) async fn rebalance(&self, dry_run: bool) -> Result<WithDatabases<Plan>> {
         self.set_plan(dry_run, |state, sizes| Ok(carousel_cluster::compact::rebalance(state, sizes))).await
     }
 
-    pub(crate) async fn migrate(&self, slots: &[SlotRange], to: &str, dry_run: bool) -> Result<Plan> {
+    pub(crate) async fn migrate(
+        &self,
+        slots: &[SlotRange],
+        to: &str,
+        dry_run: bool,
+    ) -> Result<WithDatabases<Plan>> {
         self.set_plan(dry_run, |state, _| Ok(moves::migrate(state, slots, member_named(state, to)?))).await
     }
 
@@ -33,13 +39,17 @@ impl Control {
         name: &str,
         weight: Option<u32>,
         dry_run: bool,
-    ) -> Result<MembersChanged> {
+    ) -> Result<WithDatabases<MembersChanged>> {
         let node = member_named(&*self.cluster()?, name)?;
         let options = RemoveOptions { dry_run, ..RemoveOptions::default() };
         self.change_members(MemberChange::Weight { node, weight }, None, options).await
     }
 
-    pub(crate) async fn remove_node(&self, name: &str, options: RemoveOptions) -> Result<MembersChanged> {
+    pub(crate) async fn remove_node(
+        &self,
+        name: &str,
+        options: RemoveOptions,
+    ) -> Result<WithDatabases<MembersChanged>> {
         let state = self.cluster()?;
         let (node, address) = member_named(&state, name).map(|node| (node, state.address_of(node)))?;
         let staying = state.members.keys().filter(|id| **id != node && !state.leaving.contains(id)).count();
@@ -61,7 +71,7 @@ impl Control {
         change: MemberChange,
         newcomer: Option<sized::NodeMemory>,
         options: RemoveOptions,
-    ) -> Result<MembersChanged> {
+    ) -> Result<WithDatabases<MembersChanged>> {
         let state = self.cluster()?;
         let down = self.group.unreachable().borrow().clone();
         let (subject, going) = match &change {
@@ -83,7 +93,7 @@ impl Control {
         }
         let mut after = ClusterState::clone(&state);
         after.change_members(&change).map_err(RequestError::Refused)?;
-        let mut stats = self.measure(&state).await;
+        let (mut stats, figures) = tokio::join!(self.measure(&state), self.database_figures(&state));
         stats.sizes.nodes.extend(newcomer.map(|memory| (subject, memory)));
         let planned = sized::spread(&after, &planned.targets, &down, &stats.sizes);
         let warnings = stats.check_fit(
@@ -99,15 +109,13 @@ impl Control {
             id = plan_id(self.commit(ConfigCommand::ChangeMembers { change, replaces, targets }).await?)?;
         }
         let (address, plan) = (after.address_of(subject), report(&after, &planned, id, &stats));
+        let changed = MembersChanged { id: subject.to_string(), address, plan, notes: Vec::new() };
+        let mut changed = figures.with_plan(changed, &after, &planned.targets);
         for node in std::mem::take(&mut after.leaving) {
             after.members.remove(&node);
         }
-        Ok(MembersChanged {
-            id: subject.to_string(),
-            address,
-            plan,
-            notes: [notes(&after), warnings].concat(),
-        })
+        changed.reply.notes = [notes(&after), warnings].concat();
+        Ok(changed)
     }
 
     pub(crate) async fn cancel_rebalance(&self) -> Result<Cancelled> {
@@ -167,10 +175,11 @@ impl Control {
         &self,
         dry_run: bool,
         make: impl Fn(&ClusterState, &sized::Sizes) -> Result<placement::Plan>,
-    ) -> Result<Plan> {
+    ) -> Result<WithDatabases<Plan>> {
         let state = self.cluster()?;
         self.check_ready_to_move(&state)?;
-        let (stats, mut planned) = (self.measure(&state).await, placement::Plan::default());
+        let (stats, figures) = tokio::join!(self.measure(&state), self.database_figures(&state));
+        let mut planned = placement::Plan::default();
         let reply = self
             .commit_from_state(|state| {
                 self.check_ready_to_move(state)?;
@@ -184,7 +193,8 @@ impl Control {
                 Ok(targets.map(|targets| ConfigCommand::SetPlan { expected_version: state.version, targets }))
             })
             .await?;
-        Ok(report(&state, &planned, reply.map(plan_id).transpose()?.flatten(), &stats))
+        let plan = report(&state, &planned, reply.map(plan_id).transpose()?.flatten(), &stats);
+        Ok(figures.with_plan(plan, &state, &planned.targets))
     }
 
     /// Commits the command, if any, that `prepare` makes from the present state. If it is refused because another entry

@@ -2,6 +2,7 @@
 
 pub(crate) mod activity;
 pub(crate) mod catch_up;
+pub(crate) mod databases;
 pub(crate) mod inspect;
 pub mod service_manager;
 pub(crate) mod status;

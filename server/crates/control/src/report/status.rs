@@ -15,6 +15,7 @@ use futures::future::join_all;
 
 use crate::membership::join::DEFAULT_REPLICAS;
 use crate::node_rpc::{NodeReply, NodeRequest, NodeStats, ask, stats_here};
+use crate::report::databases::WithDatabases;
 use crate::run::Control;
 
 /// How long the other members may take to say how much they hold.
@@ -24,16 +25,17 @@ const WAY_OUT: &str =
     "start the missing nodes with their data directories, or run 'failover --accept-data-loss'";
 
 impl Control {
-    pub(crate) async fn status(&self) -> HealthReport {
-        let ((report, answering), failed_logs, move_pace) =
-            tokio::join!(self.report(), self.failed_logs(), self.move_pace());
+    pub(crate) async fn status(&self) -> WithDatabases<HealthReport> {
+        let state = self.group.state().borrow().clone();
+        let ((report, answering), failed_logs, move_pace, figures) =
+            tokio::join!(self.report(), self.failed_logs(), self.move_pace(), self.database_figures(&state));
         let mut health = HealthReport::from(report);
         health.failed_logs = failed_logs.iter().map(NodeId::to_string).collect();
         health.move_pace = move_pace;
-        health.is_standalone = self.group.state().borrow().databases.is_standalone;
+        health.is_standalone = state.databases.is_standalone;
         self.add_problems(&mut health, answering, STATS_TIMEOUT).await;
         health.not_ready = self.view.unready().map(|reason| reason.summary().into());
-        health
+        figures.with_health(health, &state)
     }
 
     async fn move_pace(&self) -> Option<MovePace> {

@@ -91,7 +91,7 @@ impl Control {
     /// Stores a plan and waits for its end.
     pub(super) async fn run_plan(&self, make: impl Fn(&ClusterState) -> Result<Plan>) -> Result<()> {
         self.state_ready_to_move().await?;
-        match self.set_plan(false, |state, _| make(state)).await?.id {
+        match self.set_plan(false, |state, _| make(state)).await?.reply.id {
             Some(id) => self.wait_for_plan(id).await,
             None => Ok(()),
         }

@@ -59,7 +59,7 @@ impl Control {
         let answers = self.ask_members(Question::History).await.into_iter();
         let points = answers.filter_map(|(node, answer)| match answer? {
             Answer::History(points) => Some((node.to_string(), points)),
-            Answer::Top(_) | Answer::Slots(_) => None,
+            Answer::Top(_) | Answer::Slots(_) | Answer::DatabaseRates(_) => None,
         });
         points.collect()
     }

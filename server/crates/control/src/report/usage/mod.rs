@@ -1,11 +1,13 @@
 //! What is hot and what is big: each node's figures, and the cluster's for `CAROUSEL TOP` and `REBALANCE BY`. See decision 58.
 
+mod database_rates;
 mod history;
 mod largest;
 mod rates;
 mod rebalance;
 mod top;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,6 +20,7 @@ use futures::future::join_all;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
+use self::database_rates::DatabaseRates;
 use self::history::{History, Point};
 use self::largest::Largest;
 use self::rates::Rates;
@@ -39,6 +42,8 @@ pub enum Question {
     Slots,
     /// Its last minutes.
     History,
+    /// The requests per second of each database that has had any lately.
+    DatabaseRates,
 }
 
 /// The answer to the [`Question`] of the same name.
@@ -48,6 +53,7 @@ pub enum Answer {
     /// `None` if a shard has not answered.
     Slots(Option<Vec<SlotUsage>>),
     History(Vec<Point>),
+    DatabaseRates(BTreeMap<u16, f32>),
 }
 
 /// A slot on one node. Only its primary reports keys and bytes.
@@ -68,6 +74,7 @@ pub(crate) struct Usage {
     shards: Vec<ShardSender>,
     /// Locked while samples are collected, so that each period is counted once.
     rates: Arc<tokio::sync::Mutex<Rates>>,
+    database_rates: Arc<Mutex<DatabaseRates>>,
     history: Mutex<History>,
     largest: Largest,
 }
@@ -79,6 +86,7 @@ impl Usage {
             view,
             shards,
             rates: Arc::default(),
+            database_rates: Arc::default(),
             history: Mutex::default(),
             largest: Largest::default(),
         })
@@ -105,7 +113,13 @@ impl Usage {
         let elapsed = rates.begin_period();
         let elapsed_ms = elapsed.as_millis() as u64;
         let samples = self.on_shards(move |core| core.tables.sampler.take(elapsed_ms)).await;
-        let _ = tokio::task::spawn_blocking(move || rates.add(elapsed, &samples)).await;
+        let database_rates = self.database_rates.clone();
+        let state = self.view.map().state.clone();
+        let adding = tokio::task::spawn_blocking(move || {
+            rates.add(elapsed, &samples);
+            database_rates.lock().add(elapsed, &samples, &state.databases.homes);
+        });
+        let _ = adding.await;
     }
 
     /// The results of the shards that answer in time.
@@ -126,6 +140,7 @@ impl Usage {
                 Answer::Slots(is_whole.then_some(slots))
             }
             Question::History => Answer::History(self.history.lock().points()),
+            Question::DatabaseRates => Answer::DatabaseRates(self.database_rates.lock().all()),
         }
     }
 

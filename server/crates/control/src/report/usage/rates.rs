@@ -7,8 +7,10 @@ use carousel_commands::Samples;
 use carousel_protocol::SlotId;
 use carousel_protocol::balance::TOP_COUNT_MAX;
 
+/// The time constant of the recent rates, in seconds.
+pub(super) const RECENT_SPAN_S: f32 = 3.0;
 /// The time constants of the recent and the lasting rates, in seconds.
-const SPANS_S: [f32; 2] = [3.0, 30.0];
+const SPANS_S: [f32; 2] = [RECENT_SPAN_S, 30.0];
 /// Lower rates count as zero.
 const RATES_MIN: [f32; 2] = [0.02, 0.002];
 const KEYS_MAX: usize = 4 * TOP_COUNT_MAX;

@@ -9,6 +9,7 @@ use super::{Answer, Question, SlotUsage};
 use crate::error::Result;
 use crate::membership::error::MoveError;
 use crate::membership::moves::{plan_id, report};
+use crate::report::databases::WithDatabases;
 use crate::run::Control;
 
 /// The planner takes whole numbers, so it gets rates as requests per this many seconds.
@@ -18,11 +19,16 @@ const LOAD_MIN: f64 = 1.0;
 const INDIVISIBLE_MAX: usize = 10;
 
 impl Control {
-    pub(crate) async fn rebalance_by(&self, by: Measure, dry_run: bool) -> Result<MeasuredPlan> {
+    pub(crate) async fn rebalance_by(
+        &self,
+        by: Measure,
+        dry_run: bool,
+    ) -> Result<WithDatabases<MeasuredPlan>> {
         let state = self.cluster()?;
         state.require(Feature::Balance)?;
         self.check_ready_to_move(&state)?;
-        let (slots, stats) = tokio::join!(self.measure_slots(&state), self.measure(&state));
+        let (slots, stats, figures) =
+            tokio::join!(self.measure_slots(&state), self.measure(&state), self.database_figures(&state));
         let (slots, scale) = (slots?, if by == Measure::Load { LOAD_SCALE } else { 1.0 });
         let value = |slot: &SlotUsage| match by {
             Measure::Memory => slot.bytes,
@@ -51,8 +57,8 @@ impl Control {
             let targets = (!dry_run && !plan.targets.is_empty()).then(|| plan.targets.clone());
             Ok(targets.map(|targets| ConfigCommand::SetPlan { expected_version: now.version, targets }))
         });
-        let mut plan = report(&state, &plan, reply.await?.map(plan_id).transpose()?.flatten(), &stats);
-        plan.keys = keys;
+        let mut summary = report(&state, &plan, reply.await?.map(plan_id).transpose()?.flatten(), &stats);
+        summary.keys = keys;
 
         let amount = |(node, [before, after]): (NodeId, [u64; 2])| NodeAmount {
             address: state.address_of(node),
@@ -69,13 +75,14 @@ impl Control {
         let note = is_everywhere.then(|| {
             "every node has a copy of every slot, so only another node can lower their memory".into()
         });
-        Ok(MeasuredPlan {
-            plan,
+        let measured = MeasuredPlan {
+            plan: summary,
             by,
             amounts,
             indivisible: named.collect(),
             notes: note.into_iter().collect(),
-        })
+        };
+        Ok(figures.with_plan(measured, &state, &plan.targets))
     }
 
     /// All slots in order, with the sums of all members.

@@ -5,6 +5,7 @@ pub mod check;
 pub mod config;
 pub mod copies;
 pub mod database;
+pub mod database_report;
 pub mod doctor;
 pub mod failover;
 pub mod follow;

@@ -5,12 +5,13 @@ use std::time::Duration;
 use anyhow::Result;
 use carousel_protocol::admin::Plan;
 use clap::Args;
-use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use crate::connect::ask::Target;
 use crate::manage::bandwidth::{self, Rate};
+use crate::manage::database_report::DatabaseReports;
 use crate::manage::progress::Totals;
 use crate::manage::wait::{self, End, Goal};
 use crate::{Format, Verdict, human};
@@ -52,6 +53,20 @@ pub struct Move<'a, T> {
     started: Instant,
     /// The node's reply.
     pub reply: T,
+    /// The databases, and where the plan takes them.
+    pub databases: DatabaseReports,
+    is_standalone: bool,
+}
+
+/// A node's whole reply to a request that makes a plan.
+#[derive(Deserialize)]
+struct Planned<T> {
+    #[serde(flatten)]
+    reply: T,
+    #[serde(default)]
+    databases: DatabaseReports,
+    #[serde(default)]
+    is_standalone: bool,
 }
 
 /// The output of `--json`.
@@ -59,6 +74,8 @@ pub struct Move<'a, T> {
 struct Document<'a, T> {
     #[serde(flatten)]
     reply: &'a T,
+    #[serde(skip_serializing_if = "DatabaseReports::is_empty")]
+    databases: &'a DatabaseReports,
     dry_run: bool,
     /// `None` without `--wait`.
     moved: Option<Totals>,
@@ -84,14 +101,16 @@ impl<'a, T: Serialize + DeserializeOwned> Move<'a, T> {
         let started = Instant::now();
         // A request that is refused anyway should not touch the limit, even for a moment.
         if options.dry_run || options.max_bandwidth.is_some() {
-            let reply = target.carousel(&[words, &["DRYRUN"]].concat(), TIMEOUT).await?;
+            let Planned::<T> { reply, databases, is_standalone } =
+                target.carousel(&[words, &["DRYRUN"]].concat(), TIMEOUT).await?;
             if options.dry_run {
-                return Ok(Self { target, options, started, reply });
+                return Ok(Self { target, options, started, reply, databases, is_standalone });
             }
         }
         let request = async || target.carousel(words, TIMEOUT).await;
-        let reply = bandwidth::with_limit(target, options.max_bandwidth, request).await?;
-        Ok(Self { target, options, started, reply })
+        let Planned::<T> { reply, databases, is_standalone } =
+            bandwidth::with_limit(target, options.max_bandwidth, request).await?;
+        Ok(Self { target, options, started, reply, databases, is_standalone })
     }
 
     /// Shows `plan`, which is part of the reply, and with `--wait` follows it to its end.
@@ -99,9 +118,36 @@ impl<'a, T: Serialize + DeserializeOwned> Move<'a, T> {
     /// # Errors
     /// As [`wait::for_plan`].
     pub async fn conclude(&self, plan: &Plan, wording: Wording<'_>) -> Result<Verdict> {
+        self.show_databases();
+        self.show_and_follow(plan, wording).await
+    }
+
+    /// The first part of [`Self::conclude`]: the mode and the databases in use, if the node has reported them.
+    pub fn show_databases(&self) {
+        if let Some(table) = self.databases.plan_table() {
+            self.options.format().text(format!("{}\n{table}", self.databases.mode(self.is_standalone)));
+        }
+    }
+
+    /// The rest of [`Self::conclude`].
+    ///
+    /// # Errors
+    /// As [`wait::for_plan`].
+    pub async fn show_and_follow(&self, plan: &Plan, wording: Wording<'_>) -> Result<Verdict> {
         let (MoveOptions { dry_run, wait, max_bandwidth, .. }, node) = (self.options, &self.target.node);
         let format = self.options.format();
-        format.text(if plan.slots == 0 { wording.if_empty } else { describe(plan, dry_run) });
+        let moves = self.databases.moves(dry_run);
+        moves.iter().for_each(|line| format.text(line));
+        format.text(match plan.slots {
+            0 => wording.if_empty,
+            _ if !self.databases.are_all_unsharded() => describe(plan, dry_run),
+            _ if moves.is_empty() => "no database has to move: the plan has only slots without keys".into(),
+            slots => format!(
+                "{} of memory to copy; progress counts {}, also those without a database",
+                human::bytes(plan.bytes),
+                human::plural(slots.into(), "slot")
+            ),
+        });
         format.notes(wording.notes);
         if let Some(limit) = max_bandwidth {
             format.text(format!("the bandwidth limit {} {limit}", if dry_run { "would be" } else { "is" }));
@@ -133,7 +179,7 @@ impl<'a, T: Serialize + DeserializeOwned> Move<'a, T> {
             let node = other.unwrap_or(node.as_str());
             format.text(format!("it has begun; see how far it is: cluster-admin --node {node} status"));
         }
-        format.json(&Document { reply: &self.reply, dry_run, moved })?;
+        format.json(&Document { reply: &self.reply, databases: &self.databases, dry_run, moved })?;
         Ok(Verdict::Good)
     }
 }

@@ -26,18 +26,22 @@ pub async fn run(target: &Target, by: Measure, options: MoveOptions) -> Result<V
     let (unit, noun) = if by == Measure::Memory { ("memory", "data") } else { ("requests/s", "requests") };
     let mut table = human::table(&["node", &format!("{unit} before"), "after"], 1);
     table.add_rows(amounts.iter().map(|node| [node.address.clone(), show(node.before), show(node.after)]));
+    started.show_databases();
     options.format().text(table.to_string());
 
     let note = |IndivisibleSlot { slot, share, key, .. }: &IndivisibleSlot| {
+        let database = started.databases.in_slot(*slot);
         let advice = match key {
             Some(key) => format!("Most of that is the key {key}: split it into several keys"),
+            None if database.is_some() => "Spread it over all nodes with `database shard`".to_owned(),
             None => "Use fewer keys with one hash tag, or shard its database".to_owned(),
         };
-        format!("no move can help slot {slot}, which has {} of all {noun}. {advice}", top::percent(*share))
+        let subject = database.map_or_else(|| format!("slot {slot}"), |number| format!("database {number}"));
+        format!("no move can help {subject}, which has {} of all {noun}. {advice}", top::percent(*share))
     };
     let notes: Vec<_> = indivisible.iter().map(note).chain(notes.iter().cloned()).collect();
     let if_empty = "nothing to do: no move would make the nodes more even".into();
-    started.conclude(plan, Wording { if_empty, notes: &notes, leaver: None }).await
+    started.show_and_follow(plan, Wording { if_empty, notes: &notes, leaver: None }).await
 }
 
 /// The key that has at least half of a slot's amount.

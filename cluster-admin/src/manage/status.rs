@@ -1,4 +1,4 @@
-//! `status`: the members, their shares and what is wrong, as a table or JSON.
+//! `status`: the mode, the databases, the members and what is wrong, as tables or JSON.
 
 use std::time::Duration;
 
@@ -10,6 +10,8 @@ use comfy_table::Table;
 
 use crate::connect::ask::Target;
 use crate::manage::bandwidth::Rate;
+use crate::manage::database_report::{DatabaseReports, WithDatabases};
+use crate::manage::follow::Follower;
 use crate::manage::wait;
 use crate::{Format, Verdict, human, say};
 
@@ -32,24 +34,26 @@ const DOWN_RANGES_SHOWN: usize = 20;
 
 /// `cluster-admin status`.
 pub async fn run(target: &Target, args: &StatusArgs) -> Result<Verdict> {
-    let mut health: HealthReport = target.carousel(&["STATUS"], TIMEOUT).await?;
-    if args.wait && health.report.status.rebalance.is_some() {
-        health.report = wait::for_running(target, health.report, Format::Text).await?;
-        health.move_pace = None;
+    let mut all: WithDatabases<HealthReport> = target.carousel(&["STATUS"], TIMEOUT).await?;
+    if args.wait && all.reply.report.status.rebalance.is_some() {
+        all.reply.report = wait::for_running(target, all.reply.report, Format::Text).await?;
+        all.reply.move_pace = None;
+        if !all.databases.is_empty() {
+            all.databases = databases_after_move(target, &all.reply.report.status).await?;
+        }
     }
+    let WithDatabases { reply: health, databases } = &all;
     if args.json {
-        say(serde_json::to_string_pretty(&health)?);
+        say(serde_json::to_string_pretty(&all)?);
     } else {
-        say(show(&health.report, &target.node));
+        say(show(health, databases, &target.node));
         if let Some(pace) = &health.move_pace {
             say(show_pace(pace));
         }
-        node_faults(&health, &target.node).for_each(say);
-        if health.is_standalone {
-            say("the cluster is standalone: every node serves all keys");
-        }
+        node_faults(health, &target.node).for_each(say);
         if health.slots_lacking_copy > 0 {
-            say(format!("slots that lack a copy: {}", human::count(health.slots_lacking_copy.into())));
+            let slots = format!("slots that lack a copy: {}", human::count(health.slots_lacking_copy.into()));
+            say(databases.lacking_copy().filter(|_| databases.are_all_unsharded()).unwrap_or(slots));
         }
     }
     Ok(if health.failed_logs.is_empty() && health.problems.is_empty() {
@@ -57,6 +61,16 @@ pub async fn run(target: &Target, args: &StatusArgs) -> Result<Verdict> {
     } else {
         Verdict::Bad
     })
+}
+
+/// Asks the member that has seen the move end. The node that the user named may have left the cluster.
+async fn databases_after_move(target: &Target, status: &Status) -> Result<DatabaseReports> {
+    let witness = status.nodes.iter().find(|node| node.id == status.answered_by);
+    let address: Option<Address> = witness.and_then(|node| node.address.parse().ok());
+    let mut follower = Follower::new(&target.at(address.unwrap_or_else(|| target.node.clone())));
+    follower.learn([target.node.as_str()]);
+    follower.learn(status.nodes.iter().map(|node| node.address.as_str()));
+    Ok(follower.ask::<WithDatabases<Status>>(&["STATUS"]).await?.databases)
 }
 
 fn show_pace(pace: &MovePace) -> String {
@@ -95,7 +109,8 @@ fn verdict(status: &Status) -> Verdict {
     if status.slots_down.is_empty() && is_good { Verdict::Good } else { Verdict::Bad }
 }
 
-fn show(report: &StatusReport, asked: &Address) -> String {
+fn show(health: &HealthReport, databases: &DatabaseReports, asked: &Address) -> String {
+    let report = &health.report;
     let status = &report.status;
     if status.waits {
         return format!(
@@ -108,14 +123,15 @@ fn show(report: &StatusReport, asked: &Address) -> String {
             "{asked} is not in a cluster. Use `cluster-admin create` to create one, or `add-node` to add it to one"
         );
     };
-    let mut lines = vec![headline(cluster_id, status)];
+    let mut lines = vec![headline(cluster_id, status, databases), databases.mode(health.is_standalone)];
+    lines.extend(databases.status_table());
     lines.push(format!(
         "{}; config version {}, led by {}",
-        quorums(report),
+        quorums(report, unit(databases)),
         status.config_version,
         leader(status)
     ));
-    lines.push(table(report).to_string());
+    lines.push(table(report, databases).to_string());
     lines.push("U up, D unreachable; V voter in the config group, L learner".to_owned());
     if let Some(progress) = &status.rebalance {
         lines.push(format!(
@@ -126,25 +142,44 @@ fn show(report: &StatusReport, asked: &Address) -> String {
             human::bytes(progress.bytes_sent),
         ));
     }
+    lines.extend(databases.moves(false));
     lines.extend(moves(report));
-    lines.extend(outages(report));
+    lines.extend(outages_of(report, databases));
     lines.extend(status.notes.iter().map(|note| format!("note: {note}")));
     lines.join("\n")
 }
 
 /// The lines on slots and members that are down, and on a missing config leader.
 pub fn outages(report: &StatusReport) -> Vec<String> {
+    outages_of(report, &DatabaseReports::default())
+}
+
+/// What the cluster's nodes lead and hold, as the operator sees it.
+fn unit(databases: &DatabaseReports) -> &'static str {
+    if databases.are_all_unsharded() { "database" } else { "slot" }
+}
+
+/// As [`outages`], and names the unsharded databases that are down.
+fn outages_of(report: &StatusReport, databases: &DatabaseReports) -> Vec<String> {
     let status = &report.status;
-    let mut lines = Vec::new();
-    for range in status.slots_down.iter().take(DOWN_RANGES_SHOWN) {
+    let unit = unit(databases);
+    let mut lines = databases.outages(&status.slots_down);
+    // Slots without a database are listed only if no other line explains the exit code.
+    let ranges =
+        if databases.are_all_unsharded() && !lines.is_empty() { &[][..] } else { &status.slots_down[..] };
+    for range in ranges.iter().take(DOWN_RANGES_SHOWN) {
         lines.push(format!("DOWN slots {}-{}: {}", range.first, range.last, range.reason));
     }
-    if let Some(more) = status.slots_down.len().checked_sub(DOWN_RANGES_SHOWN).filter(|more| *more > 0) {
+    if let Some(more) = ranges.len().checked_sub(DOWN_RANGES_SHOWN).filter(|more| *more > 0) {
         lines.push(format!("DOWN ... and {} (all with --json)", human::plural(more as u64, "further range")));
     }
     for node in status.nodes.iter().filter(|node| !node.reachable && !report.moves.leaving.contains(&node.id))
     {
-        let effect = if node.slots == 0 { "it holds no slots" } else { "its slots have one copy less" };
+        let effect = if node.slots == 0 {
+            format!("it holds no {unit}s")
+        } else {
+            format!("its {unit}s have one copy less")
+        };
         lines.push(format!(
             "DOWN {}: {effect}. Restart it; if it is running but never joined, add it again. If it \
              is gone for good, use `add-node --replace` or `remove-node --force`",
@@ -181,13 +216,13 @@ fn moves(report: &StatusReport) -> Vec<String> {
     lines
 }
 
-fn quorums(report: &StatusReport) -> String {
+fn quorums(report: &StatusReport, unit: &str) -> String {
     let status = &report.status;
     // A small cluster has no more copies than nodes.
     let copies = usize::from(status.replicas).min(status.nodes.len());
     let of_copies = |quorum: u8| usize::from(quorum).min(copies);
     let noun = if copies == 1 { "copy" } else { "copies" };
-    let text = format!("{copies} {noun} per slot; a write needs {}", of_copies(status.write_quorum));
+    let text = format!("{copies} {noun} per {unit}; a write needs {}", of_copies(status.write_quorum));
     match of_copies(report.read_quorum) {
         // An older node reports no R.
         0 => text,
@@ -195,13 +230,15 @@ fn quorums(report: &StatusReport) -> String {
     }
 }
 
-fn lag(lag: &ReplicaLag) -> String {
+fn lag(lag: &ReplicaLag, databases: &DatabaseReports) -> String {
     let mut parts = Vec::new();
     if lag.records > 0 {
         let age = human::duration(Duration::from_millis(lag.ms));
         parts.push(format!("{}, {age}", human::plural(lag.records, "record")));
     }
-    if lag.slots_out_of_sync > 0 {
+    if lag.slots_out_of_sync > 0 && databases.are_all_unsharded() {
+        parts.push("out of sync".into());
+    } else if lag.slots_out_of_sync > 0 {
         parts.push(format!("{} out of sync", human::plural(lag.slots_out_of_sync.into(), "slot")));
     }
     if parts.is_empty() { "0".to_owned() } else { parts.join("; ") }
@@ -213,9 +250,10 @@ fn leader(status: &Status) -> &str {
     status.nodes.iter().find(|node| node.id == leader).map_or(leader, |node| &node.address)
 }
 
-fn headline(cluster_id: &str, status: &Status) -> String {
+fn headline(cluster_id: &str, status: &Status, databases: &DatabaseReports) -> String {
     let all = u32::from(SlotId::COUNT);
     let health = match status.slots_served {
+        _ if databases.are_all_unsharded() => databases.health(),
         served if served == all && status.slots_down.is_empty() => "all slots served".to_owned(),
         served => format!(
             "{} of {} slots DOWN",
@@ -226,7 +264,7 @@ fn headline(cluster_id: &str, status: &Status) -> String {
     format!("cluster {cluster_id}: {}, {health}", human::plural(status.nodes.len() as u64, "node"))
 }
 
-fn table(report: &StatusReport) -> Table {
+fn table(report: &StatusReport, databases: &DatabaseReports) -> Table {
     let mut table = human::table(
         &["", "node", "id", "leads", "holds", "keys", "size", "shards", "weight", "starts", "lag"],
         3,
@@ -234,18 +272,27 @@ fn table(report: &StatusReport) -> Table {
     for node in &report.status.nodes {
         let state =
             format!("{}{}", if node.reachable { "U" } else { "D" }, if node.voter { "V" } else { "L" });
+        let [leads, holds] = if databases.are_all_unsharded() {
+            databases.of_node(&node.address)
+        } else {
+            [node.primaries, node.slots].map(|slots| human::count(slots.into()))
+        };
         table.add_row([
             state,
             node.address.clone(),
             node.id.chars().take(8).collect(),
-            human::count(u64::from(node.primaries)),
-            human::count(u64::from(node.slots)),
+            leads,
+            holds,
             human::count(node.keys),
             human::bytes(node.bytes),
             node.shards.to_string(),
             node.weight.to_string(),
             node.incarnation.to_string(),
-            report.replica_lag.iter().find(|lag| lag.id == node.id).map_or("-".to_owned(), lag),
+            report
+                .replica_lag
+                .iter()
+                .find(|lag| lag.id == node.id)
+                .map_or("-".to_owned(), |found| lag(found, databases)),
         ]);
     }
     table
@@ -258,7 +305,11 @@ mod tests {
     use carousel_protocol::admin::{DownRange, Progress, Stopped};
 
     fn text(status: &Status) -> String {
-        show(&report(status.clone()), &"h:9".parse().unwrap())
+        text_of(report(status.clone()))
+    }
+
+    fn text_of(report: StatusReport) -> String {
+        show(&report.into(), &DatabaseReports::default(), &"h:9".parse().unwrap())
     }
 
     #[test]
@@ -288,10 +339,7 @@ mod tests {
         let status = status(["a", "b", "c"].map(member).to_vec(), None);
         assert!(text(&status).contains("3 copies per slot; a write needs 2; config"), "{}", text(&status));
         let replica_lag = vec![lag("c", 0, 0, 5_461), lag("b", 1_200, 35, 0), lag("a", 0, 0, 0)];
-        let text = show(
-            &StatusReport { status, read_quorum: 2, replica_lag, moves: Default::default() },
-            &"h:9".parse().unwrap(),
-        );
+        let text = text_of(StatusReport { status, read_quorum: 2, replica_lag, moves: Default::default() });
         assert!(text.contains("a write needs 2, a read at a replica 2; "), "{text}");
         for (node, lag) in [("a:1", "0"), ("b:1", "1,200 records, 35 ms"), ("c:1", "5,461 slots out of sync")]
         {
@@ -366,7 +414,7 @@ mod tests {
         let stopped = Some(Stopped { plan: 3, reason: "h:1 is full".into() });
         report.moves =
             Moves { max_bandwidth: 50 << 20, leaving: vec![report.status.nodes[0].id.clone()], stopped };
-        let text = show(&report, &"h:9".parse().unwrap());
+        let text = text_of(report);
         for part in
             ["moves: 50.0 MiB/s per sending node", "LEAVING h:1: 12 slots left", "not finish: h:1 is full"]
         {

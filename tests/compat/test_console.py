@@ -8,7 +8,9 @@ import pytest
 
 import harness
 import monitoring
+from deployment import databases, primary_of
 from harness import eventually
+from ports import Client
 
 pytestmark = pytest.mark.long
 
@@ -35,6 +37,14 @@ def look(browser, moment):
     assert browser.problems() == []
 
 
+def is_visible(browser, selector):
+    return browser.evaluate("document.querySelector(arguments[0]).checkVisibility()", selector)
+
+
+def cell(row, column):
+    return f'#databases tr:nth-child({row}) [data-label="{column}"]'
+
+
 def test_the_console_follows_a_rebalance_and_a_failover(browser):
     with harness.Cluster(lease_ms=harness.SHORT_LEASE_MS, admin=True).create(3) as cluster:
         first = cluster.nodes[0]
@@ -43,6 +53,7 @@ def test_the_console_follows_a_rebalance_and_a_failover(browser):
         eventually("ten seconds have passed", lambda: monitoring.fetch(history).count("age_ms") > 30)
         browser.open(f"http://{first.admin_address}/")
         browser.await_text("#verdict", "Healthy")
+        assert browser.texts("#mode") == ["Sharded cluster"] and not is_visible(browser, "#databases-card")
         points = "document.querySelector('#requests .area').getAttribute('d').split('L').length"
         eventually("the chart has the time before the page opened", lambda: browser.evaluate(points) >= 20, seconds=4)
         browser.await_text("#busiest-slots", "The load is even")
@@ -95,6 +106,80 @@ def test_the_console_follows_a_rebalance_and_a_failover(browser):
         browser.await_text("#verdict", "No connection")
         first.child.send_signal(signal.SIGCONT)
         browser.await_text("#verdict", "slots down")
+
+
+def test_a_standalone_cluster_shows_databases_instead_of_slots(browser):
+    with harness.Cluster(lease_ms=harness.SHORT_LEASE_MS, admin=True).create(3, "--standalone") as cluster:
+        primary = primary_of(cluster)
+        observer, other = (node for node in cluster.nodes if node is not primary)
+        browser.open(f"http://{observer.admin_address}/")
+        browser.await_text("#mode", "Standalone cluster")
+        browser.await_text("#databases-empty", "All databases are empty")
+        monitoring.start_load(cluster, keys=20_000)
+        with Client(observer.port, 1) as client:
+            client.call("RPUSH", "jobs", *range(1000))
+        browser.await_text(cell(1, "Keys"), "20,000")
+        browser.await_text(cell(1, "Primary"), primary.address)
+        browser.await_text(cell(1, "Size"), "iB")
+        browser.await_text("#databases-empty", "databases 2\N{EN DASH}15")
+        eventually("a rate", lambda: browser.texts(cell(1, "Requests/s"))[0][0] in "123456789")
+        browser.await_text("#largest-keys small", "database 1")
+        browser.await_text('#nodes [data-label="Primary of"]', "database 0")
+        browser.await_text("#verdict", "Healthy")
+        assert not is_visible(browser, "#ring") and "slot" not in browser.texts("#largest-keys")[0]
+        look(browser, "standalone")
+
+        added = cluster.add()
+        slot = databases(observer)[0]["slot"]
+        cluster.admin("migrate", "--slots", slot, "--to", added.address, "--max-bandwidth", "16kb")
+        browser.await_text("#verdict", "Moving databases")
+        browser.await_text("#databases-card #moves", "Moving database 0")
+        browser.await_text(cell(1, "Primary"), f"{primary.address}→{added.address}")
+        look(browser, "standalone-move")
+        harness.call(observer.port, "CAROUSEL", "BANDWIDTH", 0)
+        cluster.settled()
+
+        added.kill()
+        browser.await_text("#verdict", "1 node down")
+        browser.await_text(cell(1, "State"), "Lacks a copy")
+        browser.await_text(cell(1, "Copies"), "2 of 3")
+        look(browser, "standalone-failover")
+
+        primary.kill()
+        other.kill()
+        browser.await_text("#verdict", "16 databases down")
+        browser.await_text("#notices .error b", "database")
+        browser.await_text(cell(1, "State"), "Down")
+        look(browser, "standalone-outage")
+
+
+@pytest.mark.parametrize("mode", ["standalone", "sharded"])
+def test_databases_of_both_modes_are_shown_above_the_ring(browser, mode):
+    with harness.Cluster(lease_ms=harness.SHORT_LEASE_MS, admin=True, proxy=True) as cluster:
+        cluster.create(3, *(["--standalone"] if mode == "standalone" else []))
+        cluster.admin("database", *(["shard", 0] if mode == "standalone" else ["unshard", 1]))
+        first = cluster.nodes[0]
+        monitoring.start_load(cluster, keys=20_000)
+        with Client(first.proxy_port, 1) as client:
+            client.call("RPUSH", "jobs", *range(5000))
+        browser.open(f"http://{first.admin_address}/")
+        browser.await_text("#mode", f"{mode.title()} cluster")
+        browser.await_text(cell(1, "Primary"), "all nodes")
+        browser.await_text(cell(2, "Primary"), primary_of(cluster, 1).address)
+        browser.await_text("#largest-slots code", "database 1")
+        assert browser.texts("#databases .tag") == ["sharded", "unsharded"] and is_visible(browser, "#ring")
+        look(browser, f"mixed-{mode}")
+
+        cluster.add()
+        cluster.admin("rebalance", "--max-bandwidth", "16kb")
+        browser.await_text(cell(1, "State"), "Moving")
+        browser.await_text("#ring-card #moves", "slots")
+        look(browser, f"mixed-{mode}-move")
+        cluster.admin("rebalance", "--cancel")
+
+        cluster.nodes[1].kill()
+        browser.await_text(cell(1, "State"), "Lacks a copy")
+        look(browser, f"mixed-{mode}-failover")
 
 
 def test_names_stay_text_and_passwords_stay_hidden(browser):

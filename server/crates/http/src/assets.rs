@@ -12,6 +12,7 @@ const FILES: &[(&str, &str, &str)] = &[
     ("/console.css", "text/css; charset=utf-8", include_str!("console/console.css")),
     ("/icon.svg", "image/svg+xml", include_str!("console/icon.svg")),
     ("/charts.js", SCRIPT, include_str!("console/charts.js")),
+    ("/databases.js", SCRIPT, include_str!("console/databases.js")),
     ("/dom.js", SCRIPT, include_str!("console/dom.js")),
     ("/format.js", SCRIPT, include_str!("console/format.js")),
     ("/main.js", SCRIPT, include_str!("console/main.js")),

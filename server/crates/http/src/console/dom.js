@@ -57,3 +57,13 @@ export function fill(id, children) {
 export function swatch(colour, ...label) {
   return html("span", `swatch ${colour}`, ...label);
 }
+
+/**
+ * @param {number} share from 0 to 1
+ * @param {string} colour
+ */
+export function bar(share, colour) {
+  const filled = html("span", "");
+  filled.style.width = `${(100 * share).toFixed(1)}%`;
+  return html("span", `bar ${colour}`, filled);
+}

@@ -61,3 +61,19 @@ export function time(unixMs) {
 export function percent(share) {
   return `${count(100 * share)} %`;
 }
+
+/**
+ * "database 0" or "databases 0–3, 7".
+ * @param {{number: number}[]} databases in order
+ */
+export function databaseNames(databases) {
+  /** @type {number[][]} */
+  const runs = [];
+  for (const { number } of databases) {
+    const run = runs.at(-1);
+    if (run?.at(-1) === number - 1) run.push(number);
+    else runs.push([number]);
+  }
+  const numbers = runs.map((run) => (run.length > 2 ? `${run[0]}–${run.at(-1)}` : run.join(", ")));
+  return `${databases.length === 1 ? "database" : "databases"} ${numbers.join(", ")}`;
+}

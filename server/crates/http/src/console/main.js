@@ -1,6 +1,7 @@
 // Polls the node and redraws the page.
 
 import { drawLatency, drawRequests, record, recordHistory } from "./charts.js";
+import { drawDatabases } from "./databases.js";
 import { html } from "./dom.js";
 import { time } from "./format.js";
 import { describe, percentile99 } from "./model.js";
@@ -45,6 +46,7 @@ function show(overview) {
   }
   last = { overview, atMs };
   const cluster = describe(overview);
+  drawDatabases(overview, cluster);
   drawPanels(overview, cluster);
   drawRing(cluster);
   drawCharts(cluster);
@@ -74,7 +76,7 @@ async function poll() {
 async function pollTop() {
   try {
     const top = await load("top");
-    if (top) drawTop(top);
+    if (top) drawTop(top, last?.overview.status?.databases ?? []);
     else drawNoTop("Not available while this node starts or the cluster is being upgraded.");
   } catch (error) {
     // Each refusal is written to the ACL log, so the page does not ask again.
@@ -83,8 +85,8 @@ async function pollTop() {
   setTimeout(pollTop, TOP_PAUSE_MS);
 }
 
-poll();
-pollTop();
+// The lists of keys and slots need the databases of the first overview.
+poll().then(pollTop);
 // Without the history, the charts start when the page opens.
 load("history").then(
   (history) => {

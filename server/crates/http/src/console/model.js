@@ -34,7 +34,22 @@ const PROBLEMS = {
  * @property {Slow[]} slow
  * @property {{cpu_s: number, clock_s: number, disk_used: number | null} | null} resources
  *
+ * @typedef {object} Database
+ * @property {number} number
+ * @property {number | null} slot of all its keys, if it is unsharded
+ * @property {boolean} is_used
+ * @property {string} state
+ * @property {string[]} nodes addresses, the primary first
+ * @property {string[]} moves_to
+ * @property {number} copies
+ * @property {number} copies_wanted
+ * @property {number | null} keys
+ * @property {number | null} bytes
+ * @property {number | null} requests_per_s
+ *
  * @typedef {object} Status The reply to CAROUSEL STATUS.
+ * @property {boolean} is_standalone
+ * @property {Database[]} [databases] by number; missing if the cluster and all of them are sharded
  * @property {string | null} config_leader
  * @property {number} replicas
  * @property {number} write_quorum
@@ -81,6 +96,8 @@ const PROBLEMS = {
  * @property {Range[]} ranges
  * @property {{first: number, last: number}[]} down
  * @property {number} slotsDown
+ * @property {Database[]} databases
+ * @property {boolean} areAllUnsharded if so, numbers of slots say nothing about the keys
  * @property {Verdict} verdict
  */
 
@@ -151,8 +168,20 @@ export function describe(overview) {
   const loneDown = overview.not_ready ? [everything] : [];
   const down = isLone ? loneDown : (status?.slots_down ?? []);
   const slotsDown = sum(down, size);
-  const verdict = verdictOf(overview, members, slotsDown);
-  return { members, sorted: members.toSorted(byAddress), ranges, down, slotsDown, verdict };
+  const databases = status?.databases ?? [];
+  const areAllUnsharded = databases.length > 0 && databases.every(({ slot }) => slot !== null);
+  const cluster = { members, sorted: members.toSorted(byAddress), ranges, down, slotsDown, databases, areAllUnsharded };
+  return { ...cluster, verdict: verdictOf(overview, cluster) };
+}
+
+/**
+ * How much lacks a copy: "3 databases" or "5,461 slots".
+ * @param {Status} status
+ * @param {Omit<Cluster, "verdict">} cluster
+ */
+export function lackingCopy(status, { databases, areAllUnsharded }) {
+  const lacking = databases.filter(({ copies, copies_wanted }) => copies < copies_wanted).length;
+  return areAllUnsharded && lacking > 0 ? plural(lacking, "database") : plural(status.slots_lacking_copy, "slot");
 }
 
 /**
@@ -177,21 +206,23 @@ function healthOf({ status, me, not_ready }, id, health) {
 /**
  * The most important fact about the cluster.
  * @param {Overview} overview
- * @param {Member[]} members
- * @param {number} slotsDown
+ * @param {Omit<Cluster, "verdict">} cluster
  * @returns {Verdict}
  */
-function verdictOf({ status, not_ready }, members, slotsDown) {
+function verdictOf({ status, not_ready }, cluster) {
+  const { members, slotsDown, databases, areAllUnsharded } = cluster;
+  const databasesDown = databases.filter(({ state }) => state === "down").length;
   const down = members.filter((member) => member.health.tone === "error").length;
   const recovering = members.filter((member) => member.health.tone === "warning").length;
   if (not_ready) return { label: `Not ready: ${not_ready}`, tone: "warning" };
   if (!status) return { label: "Stopping", tone: "warning" };
+  if (areAllUnsharded && databasesDown > 0) return { label: `${plural(databasesDown, "database")} down`, tone: "error" };
   if (slotsDown > 0) return { label: `${plural(slotsDown, "slot")} down`, tone: "error" };
   if (down > 0) return { label: `${plural(down, "node")} down`, tone: "warning" };
   if (status.problems.length > 0) return { label: plural(status.problems.length, "problem"), tone: "warning" };
   if (recovering > 0) return { label: `${plural(recovering, "node")} recovering`, tone: "warning" };
-  if (status.rebalance) return { label: "Moving slots", tone: "busy" };
-  if (status.slots_lacking_copy > 0) return { label: `${plural(status.slots_lacking_copy, "slot")} lacking a copy`, tone: "warning" };
+  if (status.rebalance) return { label: areAllUnsharded ? "Moving databases" : "Moving slots", tone: "busy" };
+  if (status.slots_lacking_copy > 0) return { label: `${lackingCopy(status, cluster)} lacking a copy`, tone: "warning" };
   return { label: "Healthy", tone: "good" };
 }
 

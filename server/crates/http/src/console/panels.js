@@ -1,8 +1,9 @@
 // The parts of the page that are text: notices, totals, moves, nodes, indexes, events and the slow log.
 
-import { byId, fill, html, swatch } from "./dom.js";
-import { UNKNOWN, bytes, compact, count, duration, percent, plural, time } from "./format.js";
-import { SLOTS, size, sum } from "./model.js";
+import { describeMove } from "./databases.js";
+import { bar, byId, fill, html, swatch } from "./dom.js";
+import { UNKNOWN, bytes, compact, count, databaseNames, duration, percent, plural, time } from "./format.js";
+import { SLOTS, lackingCopy, size, sum } from "./model.js";
 import { receiver } from "./ring.js";
 
 /** @import {Cluster, Member, Overview, Verdict} from "./model.js" */
@@ -39,7 +40,9 @@ export function drawPanels(overview, cluster) {
   drawVerdict(cluster.verdict);
   fill("source", [`seen from ${overview.address} · version ${overview.version}`]);
   const copies = Math.min(status?.replicas ?? 0, cluster.members.length);
-  fill("quorums", [status && copies > 1 ? `${copies} copies each; a write needs ${Math.min(status.write_quorum, copies)}` : ""]);
+  const quorums = status && copies > 1 ? `${copies} copies each; a write needs ${Math.min(status.write_quorum, copies)}` : "";
+  fill("quorums", [quorums]);
+  fill("database-quorums", [cluster.areAllUnsharded ? quorums : ""]);
   drawNotices(overview, cluster);
   drawTotals(cluster);
   drawMoves(overview, cluster);
@@ -66,14 +69,25 @@ function drawIndexes({ indexes }) {
 function drawNotices({ status }, cluster) {
   const down = status?.slots_down ?? [];
   const reasons = [...new Set(down.map(({ reason }) => reason))].slice(0, REASONS_MAX).map((reason) => {
-    const slots = sum(down, (range) => (range.reason === reason ? size(range) : 0));
-    return html("li", "error", html("b", "", `${plural(slots, "slot")} down: `), `${reason}.`);
+    const ranges = down.filter((range) => range.reason === reason);
+    return html("li", "error", html("b", "", `${whatIsDown(ranges, cluster)}: `), `${reason}.`);
   });
   const tone = cluster.verdict.tone === "good" || cluster.verdict.tone === "busy" ? "busy" : "warning";
   const problems = (status?.problems ?? []).map(({ text }) => html("li", "warning", text));
-  const lacking = status?.slots_lacking_copy ? [`A copy is missing or behind for ${plural(status.slots_lacking_copy, "slot")}.`] : [];
+  const lacking = status?.slots_lacking_copy ? [`A copy is missing or behind for ${lackingCopy(status, cluster)}.`] : [];
   const notes = [...lacking, ...(status?.notes ?? [])].map((note) => html("li", tone, note));
   showNotices([...reasons, ...problems, ...notes]);
+}
+
+/**
+ * @param {{first: number, last: number}[]} ranges
+ * @param {Cluster} cluster
+ */
+function whatIsDown(ranges, { databases, areAllUnsharded }) {
+  const slots = `${plural(sum(ranges, size), "slot")} down`;
+  const inside = databases.filter(({ slot }) => slot !== null && ranges.some(({ first, last }) => first <= slot && slot <= last));
+  if (inside.length === 0) return slots;
+  return areAllUnsharded ? `${databaseNames(inside)} down` : `${slots}, with ${databaseNames(inside)}`;
 }
 
 /**
@@ -103,16 +117,6 @@ function drawTotals({ members }) {
   );
 }
 
-/**
- * @param {number} share from 0 to 1
- * @param {string} colour
- */
-function bar(share, colour) {
-  const filled = html("span", "");
-  filled.style.width = `${(100 * share).toFixed(1)}%`;
-  return html("span", `bar ${colour}`, filled);
-}
-
 /** @param {{bytes_per_second: number, limited_by: string, parked_requests: number, parked_ms: number}} pace */
 function paceRow(pace) {
   const speed = `${bytes(pace.bytes_per_second)}/s, limited by ${pace.limited_by}`;
@@ -124,12 +128,13 @@ function paceRow(pace) {
  * @param {Overview} overview
  * @param {Cluster} cluster
  */
-function drawMoves({ status }, { members, ranges }) {
+function drawMoves({ status }, { members, ranges, databases, areAllUnsharded }) {
   const progress = status?.rebalance;
-  if (!progress) return fill("moves", [html("p", "muted", "No slots are moving.")]);
+  if (!progress) return fill("moves", areAllUnsharded ? [] : [html("p", "muted", "No slots are moving.")]);
   /** @type {Map<string, {from: Member, to: Member, slots: number}>} */
   const flows = new Map();
-  for (const range of ranges) {
+  // The table of databases shows where those go.
+  for (const range of areAllUnsharded ? [] : ranges) {
     const [from, to] = [members[range.nodes[0]], members[receiver(range) ?? -1]];
     if (!to) continue;
     const key = from.id + to.id;
@@ -145,8 +150,9 @@ function drawMoves({ status }, { members, ranges }) {
   const done = `Moved ${count(progress.slots_done)} of ${plural(progress.slots_total, "slot")}`;
   const sent = `${compact(progress.keys_sent)} keys, ${bytes(progress.bytes_sent)}`;
   fill("moves", [
-    html("p", "row", html("b", "", done), html("span", "muted", sent)),
-    bar(progress.slots_done / Math.max(1, progress.slots_total), "busy"),
+    html("p", "row", html("b", "", areAllUnsharded ? describeMove(databases) : done), html("span", "muted", areAllUnsharded ? `${sent} sent` : sent)),
+    // A share of the slots says nothing about how much of a database has moved.
+    ...(areAllUnsharded ? [] : [bar(progress.slots_done / Math.max(1, progress.slots_total), "busy")]),
     ...(status.move_pace ? [paceRow(status.move_pace)] : []),
     ...rows,
     ...(flows.size > FLOWS_MAX ? [html("p", "muted", `and ${flows.size - FLOWS_MAX} more`)] : []),
@@ -154,16 +160,18 @@ function drawMoves({ status }, { members, ranges }) {
 }
 
 /** @param {Cluster} cluster */
-function drawNodes({ sorted }) {
-  const names = ["Node", "Health", "Primary slots", ...COLUMNS.map(([name]) => name)];
+function drawNodes({ sorted, databases, areAllUnsharded }) {
+  const names = ["Node", "Health", areAllUnsharded ? "Primary of" : "Primary slots", ...COLUMNS.map(([name]) => name)];
   fill("nodes-head", [html("tr", "", ...names.map((name) => html("th", "", name)))]);
   const most = Math.min(SLOTS, Math.max(1, ...sorted.map(({ primaries }) => primaries)));
   const rows = sorted.map((member) => {
     const { colour, health, primaries } = member;
+    const led = databases.filter(({ is_used, nodes }) => is_used && nodes[0] === member.address);
+    const ledNames = led.length > 0 ? databaseNames(led) : html("span", "muted", "none in use");
     const cells = [
       html("td", "", swatch(colour, html("b", "", member.address)), ...member.tags.map((tag) => html("span", "tag", tag))),
       html("td", "", html("span", `badge ${health.tone}`, health.label)),
-      html("td", "", html("span", "share", html("span", "", count(primaries)), bar(primaries / most, colour))),
+      html("td", "", areAllUnsharded ? ledNames : html("span", "share", html("span", "", count(primaries)), bar(primaries / most, colour))),
       ...COLUMNS.map(([, valueOf, format]) => {
         const value = valueOf(member);
         return html("td", "", value === undefined ? UNKNOWN : format(value));

@@ -3,6 +3,8 @@
 import { fill, html } from "./dom.js";
 import { bytes, compact, plural } from "./format.js";
 
+/** @import {Database} from "./model.js" */
+
 /**
  * @typedef {{key: string, database: number, slot: number, node: string}} Key
  * @typedef {{slot: number, node: string, requests_per_s: number, keys: number, bytes: number}} Slot
@@ -34,13 +36,29 @@ function row(name, details, amount, share) {
   return html("li", "", what, html("b", "amount", amount, percent));
 }
 
-/** @param {Key} key */
-function place({ database, slot, node }) {
+/**
+ * @param {Key} key
+ * @param {Database[]} databases
+ */
+function place({ database, slot, node }, databases) {
+  if (databases[database]?.slot === slot) return [`database ${database}`, node];
   return [database > 0 ? `database ${database}` : "", `slot ${slot}`, node];
 }
 
-/** @param {Top} top */
-export function drawTop(top) {
+/**
+ * @param {Slot} slot
+ * @param {Database[]} databases
+ */
+function nameOf({ slot }, databases) {
+  const database = databases.find((database) => database.is_used && database.slot === slot);
+  return database ? `database ${database.number}` : String(slot);
+}
+
+/**
+ * @param {Top} top
+ * @param {Database[]} databases
+ */
+export function drawTop(top, databases) {
   /** @type {(name: string, details: string[], item: {requests_per_s: number}) => Element} */
   const busy = (name, details, item) =>
     row(name, details, `${item.requests_per_s < 1 ? "<1" : compact(item.requests_per_s)}/s`, item.requests_per_s / top.requests_per_s);
@@ -51,10 +69,10 @@ export function drawTop(top) {
       ? [html("li", "muted", `The load is even: no ${noun} has ${100 * HOT_SHARE} % of the requests.`)]
       : undefined;
   const lists = [
-    even(top.busiest_keys, "key") ?? top.busiest_keys.map((key) => busy(key.key, place(key), key)),
-    even(top.busiest_slots, "slot") ?? top.busiest_slots.map((slot) => busy(String(slot.slot), [slot.node], slot)),
-    top.largest_keys.map((key) => large(key.key, [key.type, ...place(key)], key)),
-    top.largest_slots.map((slot) => large(String(slot.slot), [plural(slot.keys, "key"), slot.node], slot)),
+    even(top.busiest_keys, "key") ?? top.busiest_keys.map((key) => busy(key.key, place(key, databases), key)),
+    even(top.busiest_slots, "slot") ?? top.busiest_slots.map((slot) => busy(nameOf(slot, databases), [slot.node], slot)),
+    top.largest_keys.map((key) => large(key.key, [key.type, ...place(key, databases)], key)),
+    top.largest_slots.map((slot) => large(nameOf(slot, databases), [plural(slot.keys, "key"), slot.node], slot)),
   ];
   lists.forEach((rows, index) => fill(LISTS[index], rows.length > 0 ? rows : [html("li", "muted", "None.")]));
 }

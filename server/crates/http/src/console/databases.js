@@ -1,0 +1,107 @@
+// The cluster's mode, and the table of the databases in use.
+
+import { bar, byId, fill, html, swatch } from "./dom.js";
+import { UNKNOWN, bytes, count, databaseNames, plural } from "./format.js";
+
+/** @import {Cluster, Database, Overview, Verdict} from "./model.js" */
+
+const COLUMNS = ["Database", "State", "Primary", "Copies", "Keys", "Size", "Requests/s"];
+
+/** @type {Record<string, Verdict>} */
+const STATES = {
+  served: { label: "Served", tone: "good" },
+  moving: { label: "Moving", tone: "busy" },
+  "changing-mode": { label: "Changing mode", tone: "busy" },
+  "lacks-a-copy": { label: "Lacks a copy", tone: "warning" },
+  "partly-down": { label: "Partly down", tone: "error" },
+  down: { label: "Down", tone: "error" },
+};
+
+/**
+ * @param {Overview} overview
+ * @param {Cluster} cluster
+ */
+export function drawDatabases({ status, members }, cluster) {
+  const { databases, areAllUnsharded } = cluster;
+  const mode = status?.is_standalone ? "Standalone cluster" : "Sharded cluster";
+  fill("mode", status ? [members.length > 0 ? mode : "Not in a cluster"] : []);
+  byId("databases-card").hidden = databases.length === 0;
+  byId("ring-card").hidden = areAllUnsharded;
+  byId("cards").classList.toggle("with-databases", databases.length > 0);
+  byId("cards").classList.toggle("without-ring", areAllUnsharded);
+  const cardOfMoves = byId(areAllUnsharded ? "databases-card" : "ring-card");
+  if (byId("moves").parentElement !== cardOfMoves) cardOfMoves.append(byId("moves"));
+
+  const used = databases.filter((database) => database.is_used);
+  const busiest = Math.max(1, ...used.map((database) => database.requests_per_s ?? 0));
+  fill("databases-head", used.length > 0 ? [html("tr", "", ...COLUMNS.map((name) => html("th", "", name)))] : []);
+  fill(
+    "databases",
+    used.map((database) => row(database, cluster, busiest)),
+  );
+  const empty = databases.filter((database) => !database.is_used);
+  const text = used.length > 0 ? `Empty: ${databaseNames(empty)}.` : "All databases are empty.";
+  fill("databases-empty", empty.length > 0 ? [text] : []);
+}
+
+/**
+ * @param {Cluster} cluster
+ * @param {string | undefined} address
+ */
+function colourOf({ members }, address) {
+  const member = members.find((member) => member.address === address);
+  return member?.health.tone === "error" ? "absent" : (member?.colour ?? "everywhere");
+}
+
+/**
+ * @param {Database} database
+ * @param {Cluster} cluster
+ * @param {number} busiest the highest rate of any database
+ */
+function row(database, cluster, busiest) {
+  const { label, tone } = STATES[database.state];
+  const primary = database.nodes.at(0);
+  const successor = database.moves_to.at(0) ?? primary;
+  const colour = colourOf(cluster, primary);
+  const handOver = successor && successor !== primary ? ["→", swatch(colourOf(cluster, successor), successor)] : [];
+  const mode = cluster.areAllUnsharded ? [] : [html("span", "tag", database.slot === null ? "sharded" : "unsharded")];
+  const rate = database.requests_per_s;
+  const cells = [
+    [html("b", "", `Database ${database.number}`), ...mode],
+    [html("span", `badge ${tone}`, label)],
+    [html("span", "route", swatch(colour, primary ?? "all nodes"), ...handOver)],
+    [copies(database, cluster)],
+    [database.keys === null ? UNKNOWN : count(database.keys)],
+    [database.bytes === null ? UNKNOWN : bytes(database.bytes)],
+    [rate === null ? UNKNOWN : html("span", "share", bar(rate / busiest, colour), html("span", "", count(rate)))],
+  ].map((children) => html("td", "", ...children));
+  cells.forEach((cell, index) => (cell.dataset.label = COLUMNS[index]));
+  return html("tr", "", ...cells);
+}
+
+/**
+ * The number of current copies, and a mark for each node that has or gets one.
+ * @param {Database} database
+ * @param {Cluster} cluster
+ */
+function copies({ nodes, moves_to, copies, copies_wanted }, cluster) {
+  const marks = [...new Set([...nodes, ...moves_to])].map((address) => {
+    const isComing = !nodes.includes(address);
+    const mark = swatch(`${colourOf(cluster, address)}${isComing ? " coming" : ""}`);
+    mark.title = isComing ? `${address} gets a copy` : address;
+    return mark;
+  });
+  const text = copies < copies_wanted ? `${copies} of ${copies_wanted}` : String(copies);
+  return html("span", "copies", html("span", "", text), ...marks);
+}
+
+/**
+ * What a move has yet to do, in a cluster without sharded databases.
+ * @param {Database[]} databases
+ */
+export function describeMove(databases) {
+  const moving = databases.filter((database) => database.moves_to.length > 0);
+  const used = moving.filter((database) => database.is_used);
+  if (used.length > 0) return `Moving ${databaseNames(used)}`;
+  return moving.length > 0 ? `Moving ${plural(moving.length, "empty database")}` : "Finishing the move";
+}

@@ -157,7 +157,10 @@ impl DatabaseFigures {
             let id = node.to_string();
             if health.failed_logs.contains(&id)
                 || health.slots_lacking_copy > 0 && health.problems.iter().any(|problem| problem.node == id)
-                || status.nodes.iter().any(|member| member.id == id && member.catching_up)
+                || status
+                    .nodes
+                    .iter()
+                    .any(|member| member.id == id && (member.catching_up || !member.reachable))
             {
                 self.behind.insert(*node);
             }

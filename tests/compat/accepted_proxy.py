@@ -100,11 +100,6 @@ def without_negative_zero(reply: Reply) -> Reply:
     return (kind, b"0") if content == b"-0" else reply
 
 
-def without_receiver_count(name: str, frames: Sequence[Reply]) -> list[Reply]:
-    """PUBLISH in a script reaches all nodes, but counts only the receivers on one. A script cannot wait for others."""
-    return [(":", b"") if name in SCRIPTS and frame[0] == ":" else frame for frame in frames]
-
-
 def in_order_per_key(events: Sequence[Event]) -> list[Event]:
     """Each primary sends its own notifications, so only those of one key keep their order."""
     return sorted(events, key=lambda event: (event[0], event[2]))

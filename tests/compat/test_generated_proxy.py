@@ -223,9 +223,6 @@ def wait_for_forwarded_messages(side, sender):
 
 @sizes
 def test_subscribers_on_three_nodes_receive_what_they_do_from_redis(proxy_trio, redis_8, is_full):
-    def comparable(request, frames):
-        return normalised(request, accepted_proxy.without_receiver_count(request.name, frames))
-
     ports = proxy_ports(proxy_trio)
     with closing(Side(*ports)) as ours, closing(Side(redis_8.port)) as theirs, closing(Side(*ports)) as marking:
         for side in (ours, theirs):
@@ -233,4 +230,4 @@ def test_subscribers_on_three_nodes_receive_what_they_do_from_redis(proxy_trio, 
         for connection in range(len(ports)):
             assert marking.call(connection, "HELLO", "3")[0] == "%"
         answers_min = ANSWERS_MIN if is_full else 10
-        play_until_covered(ours, theirs, answers_min, comparable, partial(wait_for_forwarded_messages, marking))
+        play_until_covered(ours, theirs, answers_min, normalised, partial(wait_for_forwarded_messages, marking))

@@ -25,6 +25,7 @@ mod replicas;
 mod request;
 mod serve;
 mod shard_port;
+mod subscriptions;
 mod transaction;
 mod window;
 mod work;

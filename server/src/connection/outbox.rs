@@ -16,6 +16,7 @@ use carousel_node::limits;
 use carousel_runtime::Writer as _;
 use carousel_runtime::current;
 use carousel_tls::ShardWriter;
+use futures::future::LocalBoxFuture;
 
 use super::batch::Batch;
 use super::bounds::reuse;
@@ -55,6 +56,8 @@ struct Queue {
     /// Nothing more is written.
     is_broken: bool,
     spare: Batch,
+    /// See [`Outbox::hold_next`].
+    next_hold: Option<LocalBoxFuture<'static, ()>>,
 }
 
 struct Sealed {
@@ -64,6 +67,8 @@ struct Sealed {
     since: Option<(Since, bool)>,
     /// See [`Client::drain_pushes`].
     pushes: Option<Box<[Vec<u8>; 2]>>,
+    /// See [`Outbox::hold_next`].
+    hold: Option<LocalBoxFuture<'static, ()>>,
 }
 
 impl Outbox {
@@ -118,7 +123,23 @@ impl Outbox {
         let (bytes, since) =
             (batch.bytes(), batch.is_pending().then(|| (self.handle.since_execution(), false)));
         queue.batch_bytes += bytes;
-        queue.batches.push_back(Sealed { batch: std::mem::take(batch), bytes, since, pushes: None });
+        queue.batches.push_back(Sealed {
+            batch: std::mem::take(batch),
+            bytes,
+            since,
+            pushes: None,
+            hold: queue.next_hold.take(),
+        });
+    }
+
+    /// Keeps back the replies of the next sealed batch until `hold` has completed.
+    pub(super) fn hold_next(&self, hold: LocalBoxFuture<'static, ()>) {
+        self.queue.borrow_mut().next_hold = Some(hold);
+    }
+
+    /// Whether no sealed batch is kept back in that way.
+    pub(super) fn has_no_hold(&self) -> bool {
+        self.queue.borrow().batches.iter().all(|sealed| sealed.hold.is_none())
     }
 
     /// Whether further requests may execute.
@@ -187,7 +208,11 @@ impl Outbox {
             (&self.handle, self.relay.borrow_mut(), &mut *self.queue.borrow_mut());
         let mut has_progressed = relay.as_mut().is_some_and(|relay| relay.poll(context));
         let (mut start, mut is_held_back) = (0, false);
-        while let Some(Sealed { batch, since, .. }) = queue.batches.front_mut() {
+        while let Some(Sealed { batch, since, hold, .. }) = queue.batches.front_mut() {
+            has_progressed |= hold.take_if(|hold| hold.as_mut().poll(context).is_ready()).is_some();
+            if hold.is_some() {
+                break;
+            }
             let (is_overdue, is_held) = (
                 since.is_some_and(|(since, has_waited)| has_waited && handle.is_overdue(since)),
                 Cell::new(false),
@@ -212,7 +237,7 @@ impl Outbox {
                 }
                 break;
             }
-            let Sealed { batch, bytes, since, pushes } = queue.batches.pop_front().expect("seen above");
+            let Sealed { batch, bytes, since, pushes, .. } = queue.batches.pop_front().expect("seen above");
             since
                 .filter(|(_, has_waited)| *has_waited)
                 .into_iter()

@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use carousel_admin::counts_cluster_keys;
 use carousel_commands::Now;
+use carousel_node::clients::TrackingHandle;
 use carousel_protocol::SlotId;
 use carousel_protocol::command_table::{CommandId, CommandSpec, Flags, Group};
 use carousel_protocol::resp::Argv;
-use carousel_relay::{Fate, Options, Reach, RequestId, Traits};
+use carousel_relay::{ClientMarks, Fate, Options, Reach, RequestId, Traits};
 use carousel_shard::command::{Caller, OwnedCommand, Scope};
 use carousel_shard::databases::needs_proxy_port;
 use carousel_shard::{CommitWait, Refusal};
@@ -53,7 +54,11 @@ impl Connection {
                 return Ok(Begun::Replied);
             }
             Remote::Slot(slot) if !self.flushes_indexes(spec) => (Reach::Slot(slot), Traits::of(spec)),
-            Remote::Publish if !self.is_monitored() => (Reach::Message, Traits::default()),
+            Remote::Publish if !self.is_monitored() => self.describe_message(),
+            Remote::Subscribe if self.proxy.is_listening() && self.outbox.is_relay_idle() => {
+                return self.run_in_session(now, spec, argv);
+            }
+            Remote::Atomic if let Some(behind) = self.behind_subscriptions() => return Ok(behind),
             Remote::Atomic => match describe(&self.handle, [(spec, argv, self.database)].into_iter(), &[]) {
                 Ok(described) => described,
                 Err(_) if let Some(behind) = self.behind_execution(self.is_monitored()) => return Ok(behind),
@@ -73,6 +78,22 @@ impl Connection {
             is_script(spec) && (self.session.login.limits.is_some() || self.observer.is_tracking());
         self.pass_on(described, (spec, argv), has_options.then(Options::default));
         Ok(Begun::PassedOn)
+    }
+
+    /// Whether the primaries of unsharded databases send the messages of their requests.
+    pub(super) fn primaries_publish(&self) -> bool {
+        self.handle.has_other_members() && self.proxy.routes().is_one_server
+    }
+
+    /// A `PUBLISH` behind a request that publishes at the primary goes the same way. Otherwise each would wait for the other's reply.
+    fn describe_message(&self) -> (Reach, Traits) {
+        match self.with_relay(|relay| relay.publishing) {
+            Some((_, slot)) if self.database.home() == Some(slot) && self.primaries_publish() => (
+                Reach::Slot(slot),
+                Traits { pushes: true, publishes: true, carries_messages: true, ..Traits::default() },
+            ),
+            _ => (Reach::Message, Traits::default()),
+        }
     }
 
     /// Whether this node is the slot's primary, and no relayed request comes first.
@@ -166,6 +187,11 @@ impl Connection {
     /// What a command without keys, or `WATCH`, must wait for, if it could tell that it has overtaken relayed requests.
     #[inline]
     pub(super) fn behind_relayed(&self, spec: &CommandSpec, argv: Argv<'_>) -> Option<Begun> {
+        if spec.id == CommandId::Exec
+            && let Some(behind) = self.behind_subscriptions()
+        {
+            return Some(behind);
+        }
         if self.outbox.is_relay_idle() {
             return None;
         }
@@ -202,13 +228,27 @@ impl Connection {
         let slot = if let Reach::Slot(slot) = reach { slot } else { self.view.own_slot };
         // The commands of an `EXEC` have their own databases.
         let database = if spec.id == CommandId::Exec { self.database.plain() } else { self.database };
+        let author = self
+            .session
+            .tracking
+            .as_ref()
+            .and_then(TrackingHandle::author)
+            .filter(|_| traits.writes && self.proxy.routes().is_one_server);
+        if author.is_some() || traits.carries_messages {
+            options.get_or_insert_default();
+        }
         self.with_relay(|relay| {
             if let Some(options) = &mut options {
+                options.client = ClientMarks {
+                    author,
+                    publication: traits.carries_messages.then(|| relay.sender.next_name()),
+                };
                 let tracker = self.observer.tracker.clone().filter(|tracker| tracker.tracks_reads);
-                (options.user, options.tracks_reads) = (
-                    self.session.login.limits.as_ref().map(|account| account.name.clone()),
-                    tracker.is_some(),
-                );
+                options.tracks_reads = tracker.is_some();
+                // An `EXEC` has chosen its user, because it may log in.
+                if spec.id != CommandId::Exec {
+                    options.user = self.session.login.limits.as_ref().map(|account| account.name.clone());
+                }
                 relay.observer.tracker = tracker.or(relay.observer.tracker.take());
             }
             relay.add(
@@ -298,6 +338,10 @@ impl Connection {
             }
             _ => {}
         }
+        let _stand_in = match plan {
+            Plan::Remote(Remote::Track) => Box::pin(proxy.find_receiver(command.argv())).await,
+            _ => None,
+        };
         execute_in_session(command, &mut self.session, &self.handle, &mut reply, self.handle.now());
         if plan == Plan::Remote(Remote::Track) && self.session.tracking.is_some() {
             proxy.follow_changes().await;

@@ -2,12 +2,14 @@
 //!
 //! The commands on keys are relayed as one transaction. The others run in their order after it has committed, so a subscriber that
 //! gets a message finds the writes. A command on all keys cannot be part of it, and may only stand at either end.
+//!
+//! In an unsharded database, messages travel with the transaction, and its primary sends them after the commit.
 
 use std::future::{Future, ready};
 
 use carousel_commands::data::exec::database_of;
 use carousel_commands::is_flush;
-use carousel_protocol::command_table::{CommandId, CommandSpec};
+use carousel_protocol::command_table::{CommandId, CommandSpec, Group};
 use carousel_protocol::resp::{Argv, Version};
 use carousel_relay::{Options, Reach, Traits};
 use carousel_shard::command::OwnedCommand;
@@ -23,7 +25,7 @@ use super::work::Task;
 use crate::execute::exec::{aborted_because, refusal_at_exec};
 use crate::execute::observe::{Observer, seen};
 use crate::execute::script::Program;
-use crate::execute::session::execute_in_session;
+use crate::execute::session::{execute_in_session, login_after};
 use crate::execute::{error_reply, reply_of};
 use crate::plan::{Plan, Remote, is_publish, is_script, route_owned};
 use crate::remote::{Attached, Proxy, RemoteWatch, describe};
@@ -39,10 +41,12 @@ const BATCH_IN_EXEC: &str =
 
 const DEBUG_IN_EXEC: &str = "ERR this DEBUG subcommand is not allowed inside a transaction on the proxy port";
 
+const SCRIPTS_OF_TWO_USERS: &str = "its scripts would run as different users. Log in before the first script";
+
 /// Where a queued command gets its reply.
 pub(super) enum Part {
-    /// In the transaction, which takes the command.
-    OnKeys(Option<OwnedCommand>),
+    /// In the transaction, which takes the command. A script has its user, unless that may do everything.
+    OnKeys(Option<OwnedCommand>, Option<String>),
     /// Afterwards.
     Later(OwnedCommand, Plan),
     /// It has run, and has this reply.
@@ -51,7 +55,14 @@ pub(super) enum Part {
 
 impl Part {
     fn is_on_keys(&self) -> bool {
-        matches!(self, Self::OnKeys(_))
+        matches!(self, Self::OnKeys(..))
+    }
+
+    fn user_of_script(&self) -> Option<&Option<String>> {
+        match self {
+            Self::OnKeys(Some(command), user) if is_script(command.spec) => Some(user),
+            _ => None,
+        }
     }
 }
 
@@ -72,6 +83,11 @@ impl Connection {
             return self.reply(|out| out.array(0));
         }
         let mut parts = self.sort_out(commands);
+        let mut users = parts.iter().filter_map(Part::user_of_script);
+        if users.next().is_some_and(|first| users.any(|user| user != first)) {
+            return self.fail(&aborted_because(SCRIPTS_OF_TWO_USERS));
+        }
+        self.include_messages(&mut parts);
         let has_sequel = !parts.iter().all(Part::is_on_keys);
         let needs_session =
             |part: &Part| matches!(part, Part::Later(command, _) if !is_publish(command.spec));
@@ -127,11 +143,46 @@ impl Connection {
         }
     }
 
+    /// Makes the messages part of the transaction, if that stays in one unsharded database.
+    fn include_messages(&self, parts: &mut [Part]) {
+        let is_message = |part: &Part| matches!(part, Part::Later(_, Plan::Remote(Remote::Publish)));
+        let Some(last) = parts.iter().rposition(is_message) else { return };
+        // These run after the commit, and a message must not overtake them.
+        let comes_first = |part: &Part| match part {
+            Part::Later(command, _) => {
+                is_flush(command.spec)
+                    || command.spec.id.group() == Group::PubSub
+                        && command.spec.id != CommandId::PubSub
+                        && !is_publish(command.spec)
+            }
+            _ => false,
+        };
+        let mut databases = parts
+            .iter()
+            .filter_map(
+                |part| if let Part::OnKeys(Some(command), _) = part { Some(command.database) } else { None },
+            )
+            .chain(self.multi.watches().iter().map(|(_, database, _)| *database));
+        let Some(database) = databases.next().filter(|first| first.home().is_some()) else { return };
+        if databases.any(|other| other != database)
+            || parts[..last].iter().any(comes_first)
+            || !self.primaries_publish()
+        {
+            return;
+        }
+        for part in parts {
+            if let Part::Later(message, Plan::Remote(Remote::Publish)) = part {
+                *part = Part::OnKeys(Some(OwnedCommand::of(message.spec, database, message.argv())), None);
+            }
+        }
+    }
+
     /// Takes the commands on keys, and the client's watch.
     fn transaction_of(&mut self, parts: &mut [Part]) -> ((Reach, Traits), Options, Option<RemoteWatch>) {
+        let user = parts.iter().find_map(Part::user_of_script).cloned().flatten();
         let queued: Vec<_> = parts
             .iter_mut()
-            .filter_map(|part| if let Part::OnKeys(command) = part { command.take() } else { None })
+            .filter_map(|part| if let Part::OnKeys(command, _) = part { command.take() } else { None })
             .collect();
         queued.iter().for_each(|command| self.observer.track(&self.handle, seen(command)));
         let (watched, watch) = self.multi.hand_over_watch();
@@ -140,16 +191,18 @@ impl Connection {
             .unwrap_or((Reach::Any, Traits { writes: true, ..Traits::default() }));
         (
             (reach, Traits { queued: queued.len() as u32, ..traits }),
-            Options { queued, watched, ..Options::default() },
+            Options { queued, watched, user, ..Options::default() },
             watch,
         )
     }
 
-    /// Decides where each command runs, and gives it the database that an earlier `SELECT` has chosen.
+    /// Decides where each command runs, and gives it the database that an earlier `SELECT` has chosen. Its rights are those after the
+    /// earlier logins.
     fn sort_out(&mut self, commands: Vec<OwnedCommand>) -> Vec<Part> {
         let (caller, handle, mut database) = (self.caller(), &self.handle, self.database);
         // A writable replica port relays a queued write whose slot has moved since. Refusing it would split the transaction.
         let is_read_only = self.session.is_on_replica_port() && handle.node.settings().replica_read_only;
+        let mut own_login = None;
         let part_of = |mut command: OwnedCommand| {
             (command.database, command.counts_as_use) = (database, caller.counts_as_use);
             let (spec, argv, mut reply) = (command.spec, command.argv(), Vec::new());
@@ -173,7 +226,8 @@ impl Connection {
                     reply = error_reply(&text)
                 }
                 Plan::Remote(Remote::Slot(_) | Remote::Atomic | Remote::Blocking) => {
-                    return Part::OnKeys(Some(command));
+                    let limits = self.session.login.limits.as_ref().filter(|_| is_script(spec));
+                    return Part::OnKeys(Some(command), limits.map(|account| account.name.clone()));
                 }
                 // These change nothing. `SCRIPT EXISTS` must not see the scripts that later commands add to the cache here.
                 _ if matches!(
@@ -188,6 +242,10 @@ impl Connection {
                         && let Ok(selected) = database_of(argv.get(1), handle.node.settings().databases)
                     {
                         database = handle.node.map().state.databases.route(selected);
+                    } else if matches!(spec.id, CommandId::Auth | CommandId::Hello)
+                        && let Some(login) = login_after(&command, handle)
+                    {
+                        own_login.get_or_insert(std::mem::replace(&mut self.session.login, login));
                     } else if is_script_command("LOAD") {
                         // A later command of this transaction may run it.
                         execute_in_session(&command, &mut self.session, handle, &mut reply, handle.now());
@@ -198,7 +256,12 @@ impl Connection {
             }
             Part::Known(command, reply)
         };
-        commands.into_iter().map(part_of).collect()
+        let parts = commands.into_iter().map(part_of).collect();
+        // A login takes effect only if the transaction runs.
+        if let Some(login) = own_login {
+            self.session.login = login;
+        }
+        parts
     }
 }
 
@@ -211,7 +274,7 @@ fn complete(
     let Some(mut on_keys) = elements(&reply) else { return Either::Left(ready(reply.clone())) };
     let head = reply_of(Version::Resp2, |out| out.array(parts.len()));
     let reply_to = |part| match part {
-        Part::OnKeys(_) => Either::Left(ready(on_keys.next().unwrap_or_default().to_vec())),
+        Part::OnKeys(..) => Either::Left(ready(on_keys.next().unwrap_or_default().to_vec())),
         Part::Later(message, _) => Either::Right(proxy.publish(&message, Some(observer))),
         Part::Known(command, reply) => {
             observer.ran(handle, seen(&command), &reply, Some(0));

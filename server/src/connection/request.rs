@@ -350,7 +350,7 @@ impl Connection {
     }
 
     /// A command that needs only the connection and what the node publishes.
-    fn run_in_session(&mut self, now: Now, spec: &'static CommandSpec, argv: Argv<'_>) -> Flow {
+    pub(super) fn run_in_session(&mut self, now: Now, spec: &'static CommandSpec, argv: Argv<'_>) -> Flow {
         if matches!(spec.id, CommandId::Wait | CommandId::WaitAof)
             && let Some(wanted) = self.replicas_to_wait_for(spec, argv)
         {

@@ -352,6 +352,7 @@ impl Connection {
         if self.view.shard_count == 1 {
             self.handle.enter_own().end_batch();
         }
+        self.share_subscriptions();
         self.outbox.seal(&mut self.batch);
         self.handle.release_mutex();
         pause

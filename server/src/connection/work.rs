@@ -120,6 +120,7 @@ impl Connection {
             handle.spread_settings();
         }
         self.end_hooks(Some(command.spec), wanted, mark);
+        self.share_subscriptions();
         self.outbox.seal(&mut self.batch);
         self.outbox.activity.set(Activity::Reading);
         self.session.client.awaited.set(false);

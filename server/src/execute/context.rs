@@ -6,6 +6,7 @@ use carousel_protocol::SlotId;
 use carousel_shard::command::Caller;
 
 use super::copies::Copies;
+use super::messages::Collected;
 use super::observe::Observer;
 use super::transaction::Transaction;
 use crate::worker::{ShardHandle, Waits};
@@ -40,6 +41,7 @@ pub(super) struct Context {
     pub(super) has_effects: bool,
     /// A script has stopped, and is to [start again](Restart).
     pub(super) restarts_on: Option<SlotId>,
+    pub(super) messages: Collected,
 }
 
 impl Context {
@@ -50,7 +52,16 @@ impl Context {
         restart: Restart,
     ) -> Box<Self> {
         let (handle, observer) = (handle.clone(), observer.clone());
-        Box::new(Self { handle, caller, observer, keyspace, restart, has_effects: false, restarts_on: None })
+        Box::new(Self {
+            handle,
+            caller,
+            observer,
+            keyspace,
+            restart,
+            has_effects: false,
+            restarts_on: None,
+            messages: Collected::default(),
+        })
     }
 
     /// The transaction on stored keys, for the next command.

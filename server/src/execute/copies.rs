@@ -3,9 +3,6 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use carousel_commands::{Case, glob_match};
-use carousel_node::clients::pubsub::Kind;
-use carousel_protocol::command_table::{CommandId, CommandSpec};
 use carousel_protocol::{Database, SlotId};
 use carousel_relay::report::Report;
 use carousel_shard::Refusal;
@@ -106,16 +103,14 @@ pub(crate) async fn compute(
 }
 
 impl Copies {
-    /// Keeps a script's message for the commit. Returns its reply.
-    pub(super) fn publish(&mut self, handle: &ShardHandle, command: OwnedCommand) -> usize {
-        let receivers = receivers_here(handle, command.spec, command.argv().get(1));
+    /// Keeps a script's message for the commit.
+    pub(super) fn publish(&mut self, command: OwnedCommand) {
         self.message_bytes += command.memory_bytes();
         if self.message_bytes > BYTES_MAX {
             self.workspace.refuse(MESSAGES_TOO_LONG)
         } else {
             self.messages.push(command)
         }
-        receivers
     }
 
     /// Fetches the undeclared keys of a script's next command, if the workspace wants their values.
@@ -157,16 +152,4 @@ pub(crate) fn count_copies(handle: &ShardHandle, commands: &[OwnedCommand], byte
             command.database,
         );
     }
-}
-
-/// The subscriptions on this node that a message would match.
-fn receivers_here(handle: &ShardHandle, spec: &CommandSpec, channel: &[u8]) -> usize {
-    let pubsub = &handle.node.pubsub;
-    if spec.id == CommandId::SPublish {
-        return pubsub.subscriber_count(Kind::ShardChannel, channel, None);
-    }
-    let patterns = pubsub.names(Kind::Pattern, None, None);
-    let matching = patterns.iter().filter(|pattern| glob_match(pattern, channel, Case::Sensitive));
-    pubsub.subscriber_count(Kind::Channel, channel, None)
-        + matching.map(|pattern| pubsub.subscriber_count(Kind::Pattern, pattern, None)).sum::<usize>()
 }

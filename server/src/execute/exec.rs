@@ -7,6 +7,7 @@ use std::task::Poll;
 use carousel_acl::Reason;
 use carousel_admin::debug_refusal;
 use carousel_commands::{DirtyFlag, KeyPlace, Now};
+use carousel_node::clients::pubsub::PublicationId;
 use carousel_node::clients::session::Session;
 use carousel_protocol::ShardId;
 use carousel_protocol::command_table::{CommandId, Place};
@@ -21,13 +22,14 @@ use futures::FutureExt as _;
 use super::command::may_visit;
 use super::context::{Context, Keyspace, Restart};
 use super::footprint::Footprint;
+use super::messages::Underway;
 use super::migrate_target::PollGone;
 use super::observe::{Observer, seen};
 use super::script::Program;
 use super::session::{detached_session, execute_in_session};
 use super::transaction::Transaction;
 use super::{Executed, Failure, caller, copy, each_shard, error_reply, migrate, script, view};
-use crate::plan::{CROSS_SLOT, Plan, Target, View, is_script, is_write, may_write, route_owned};
+use crate::plan::{CROSS_SLOT, Plan, Target, View, is_publish, is_script, is_write, may_write, route_owned};
 use crate::worker::{ShardGuard, ShardHandle, Waits};
 
 const EXEC_REPLIES_TOO_LONG: &str =
@@ -219,7 +221,7 @@ pub(crate) async fn execute_relayed(
     (request, options): (Request<'_>, Options),
     (stamp, until_ns): (&mut Stamp, u64),
     out: &mut Vec<u8>,
-) -> Result<Option<Waits>, Refusal> {
+) -> Result<Option<(Waits, Option<Underway>)>, Refusal> {
     let (slot, shard, is_exec) =
         (request.slot, handle.owner(request.slot), request.spec.id == CommandId::Exec);
     let commands = if is_exec { options.queued } else { vec![request.into()] };
@@ -249,7 +251,7 @@ pub(crate) async fn execute_relayed(
         let waits = transaction.finish();
         return admitted.map(|_| {
             ReplyWriter::new(out, caller.version).null_array();
-            Some(waits)
+            Some((waits, None))
         });
     };
     if is_exec {
@@ -277,7 +279,8 @@ pub(crate) async fn execute_relayed(
             core.record_stamp(slot, stamp, &out[start..], is_exec);
         }
     });
-    Ok(Some(context.finish()))
+    let id = options.client.publication.map(|(origin, number)| PublicationId { origin, slot, number });
+    Ok(Some(context.finish_publishing(slot, id)))
 }
 
 /// The plans of data commands and scripts whose keys are known to be there.
@@ -327,6 +330,7 @@ pub(super) async fn run_steps(
                     Err(text) => out.extend(error_reply(&text)),
                 }
             }
+            _ if session.is_none() && is_publish(spec) => context.publish(command.clone(), false, out),
             _ if let Keyspace::Copied(copies) = &mut context.keyspace => {
                 copies.workspace.execute(&command, context.caller.version, out)
             }

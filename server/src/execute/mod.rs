@@ -8,6 +8,7 @@
 //! | [`transaction`] | makes them atomic, and commands on several shards too |
 //! | [`copies`] | the keys of a transaction across nodes |
 //! | [`blocking`] | commands that wait for a key |
+//! | [`messages`] | what relayed transactions and scripts publish |
 //! | [`session`] | commands without keys |
 //! | [`observe`] | statistics, the slow log, `MONITOR`, tracking and the ACL log |
 
@@ -23,6 +24,7 @@ pub(crate) mod each_shard;
 pub(crate) mod exec;
 mod footprint;
 pub(crate) mod malformed;
+pub(crate) mod messages;
 pub(crate) mod migrate;
 mod migrate_target;
 pub(crate) mod observe;

@@ -4,7 +4,7 @@ use carousel_admin::control_request::{ControlRequest, SaveRequest};
 use carousel_admin::{run_connection_command, wait_aof_reply};
 use carousel_commands::Now;
 use carousel_node::clients::ClientRegistry;
-use carousel_node::clients::session::Session;
+use carousel_node::clients::session::{Login, Session};
 use carousel_protocol::command_table::CommandId;
 use carousel_protocol::resp::ReplyWriter;
 use carousel_settings::{AppendFsync, Settings};
@@ -53,6 +53,42 @@ pub(crate) fn execute_in_session(
                 wait_aof_reply(syncs_always(&handle.node.settings()), &mut reply);
             }
         }
+    }
+}
+
+/// The login that a queued `AUTH` or `HELLO` will give its client, if it will succeed. This changes and logs nothing.
+pub(crate) fn login_after(command: &OwnedCommand, handle: &ShardHandle) -> Option<Login> {
+    let args: Vec<_> = command.argv().iter().collect();
+    let (user, password) = match (command.spec.id, &args[1..]) {
+        (CommandId::Auth, [password]) => (carousel_acl::DEFAULT_USER.as_bytes(), *password),
+        (CommandId::Auth, [user, password]) => (*user, *password),
+        (CommandId::Hello, [_, options @ ..]) => credentials_in(options)?,
+        _ => return None,
+    };
+    handle.node.acl.table.load().authenticate(
+        user,
+        password,
+        handle.node.settings().password().as_deref(),
+    )?;
+    // The command can still fail for its other arguments.
+    let mut trial = detached_session(handle);
+    let mut reply = Vec::new();
+    execute_in_session(command, &mut trial, handle, &mut reply, handle.now());
+    (!reply.starts_with(b"-")).then_some(trial.login)
+}
+
+/// The last user and password among the options of a `HELLO`.
+fn credentials_in<'a>(mut options: &[&'a [u8]]) -> Option<(&'a [u8], &'a [u8])> {
+    let mut found = None;
+    loop {
+        options = match options {
+            [word, user, password, rest @ ..] if word.eq_ignore_ascii_case(b"AUTH") => {
+                found = Some((*user, *password));
+                rest
+            }
+            [_setname, _name, rest @ ..] => rest,
+            _ => return found,
+        };
     }
 }
 

@@ -19,15 +19,18 @@ use super::serve::{WAIT_NS_MAX, refusal_of_node};
 use crate::execute::blocking::{AT_ONCE_NS, sleep_until};
 use crate::execute::command::{Terms, may_visit};
 use crate::execute::exec::{execute_relayed, refusal_of_exec};
+use crate::execute::messages::Underway;
 use crate::execute::observe::{Observer, Seen, seen};
 use crate::execute::{command, error_reply, script};
-use crate::plan::{is_script, may_write};
+use crate::plan::{is_publish, is_script, may_write};
 use crate::worker::{ShardGuard, ShardHandle, either};
 
 const REPLY_TOO_LONG: &str =
     "ERR the command was executed, but its reply is beyond client-output-buffer-limit";
 /// After this much execution the rest of a batch is deferred. So replies keep coming, and `CLIENT KILL` takes effect.
 const SPENT_MAX: Duration = Duration::from_millis(100);
+/// After so many bytes of messages, the rest of a batch is deferred too.
+const MESSAGE_BYTES_MAX: usize = 4 << 20;
 /// Requests whose keys are prefetched together.
 const PREFETCHED: usize = 16;
 
@@ -43,6 +46,7 @@ pub(super) fn caller_of(
 ) -> Result<Caller, Refusal> {
     let mut caller = Caller {
         counts_as_use: request.counts_as_use,
+        client: options.client.author.unwrap_or(0),
         ..Caller::internal(request.database, request.version)
     };
     if let Some(name) = &options.user {
@@ -84,6 +88,9 @@ pub(super) struct Execution {
     observer: Observer,
     tracker: Option<RequestTracker>,
     pub(super) results: Results,
+    /// The messages that the results wait for.
+    pub(super) underway: Vec<Underway>,
+    message_bytes: usize,
     arrived_ns: u64,
     /// The end of the last request.
     now: Now,
@@ -123,6 +130,8 @@ impl Execution {
             tracker,
             results,
             arrived_ns,
+            underway: Vec::new(),
+            message_bytes: 0,
             now,
         })
     }
@@ -259,6 +268,9 @@ impl Execution {
             }
         };
         self.receiver.end(slot, status, &mut self.results);
+        if self.message_bytes > MESSAGE_BYTES_MAX {
+            self.receiver.defer_rest();
+        }
         self.next += 1;
     }
 
@@ -295,8 +307,12 @@ impl Execution {
             }
         }
         let executed = loop {
-            let terms =
-                Terms { stamp: writes.then_some(&mut *stamp), waiter, ..terms_of(requests, self.next) };
+            let terms = Terms {
+                client: options.client.author.unwrap_or(0),
+                stamp: writes.then_some(&mut *stamp),
+                waiter,
+                ..terms_of(requests, self.next)
+            };
             let executed = enter(handle, *now, *shard, request, writes)
                 .and_then(|mut shard| attempt(&mut shard, *now, request, terms, results));
             if executed.as_ref().is_err_and(Refusal::waits) && now.mono_ns < until_ns {
@@ -321,7 +337,11 @@ impl Execution {
                     (stamp, until_ns),
                     &mut results.out,
                 ));
-                let Some(waits) = executed.await? else { return Ok(Status::NeedsOtherSlots) };
+                let Some((waits, underway)) = executed.await? else { return Ok(Status::NeedsOtherSlots) };
+                if let Some(underway) = underway {
+                    self.message_bytes += underway.bytes;
+                    self.underway.push(underway);
+                }
                 if let Some(copies) = requests.write_quorum(self.next).filter(|_| waits.is_empty()) {
                     results.wait_for(handle.enter(*shard).core.slots.wait_for_copies(request.slot, copies));
                 }
@@ -380,7 +400,7 @@ fn has_offer_ended(shard: &ShardGuard<'_>, waiter: u64) -> bool {
     !stands
 }
 
-/// Enters the shard of a request, if the node admits it. `EXEC` and scripts get [`Refusal::NotAlone`].
+/// Enters the shard of a request, if the node admits it. `EXEC`, scripts and messages get [`Refusal::NotAlone`].
 #[inline]
 fn enter<'a>(
     handle: &'a ShardHandle,
@@ -390,7 +410,7 @@ fn enter<'a>(
     writes: bool,
 ) -> Result<ShardGuard<'a>, Refusal> {
     refusal_of_node(handle, now, shard, request.slot, writes)?;
-    if request.spec.id == CommandId::Exec || is_script(request.spec) {
+    if request.spec.id == CommandId::Exec || is_script(request.spec) || is_publish(request.spec) {
         return Err(Refusal::NotAlone);
     }
     handle.enter_for(shard, Some(request.slot))

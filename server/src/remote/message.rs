@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use carousel_cluster::SlotMask;
 use carousel_commands::keyspace::databases::DatabaseKeys;
-use carousel_node::clients::FeedCursor;
+use carousel_node::clients::{FeedCursor, Invalidations};
 use carousel_protocol::resp::Version;
 use carousel_protocol::{NodeId, SlotId};
 use carousel_relay::report::{Report, Wanted};
@@ -78,6 +78,12 @@ pub(super) enum Call {
     KeyCounts(super::key_counts::Freshness),
     /// As `Settle`, but a slot's receipts count only once so many copies have them.
     SettleOnCopies(Vec<Inquiry>, u8),
+    /// As `Changes`. The response is `AuthoredChanges`.
+    AuthoredChanges(Option<FeedCursor>),
+    /// Invalidations for the client with this id. The response is `IsConnected`.
+    Invalidate(u64, Invalidations),
+    /// Messages for the node's subscribers. The response is `One`.
+    Publish(Vec<super::publications::Messages>),
 }
 
 /// Which copies of a slot are counted.
@@ -166,4 +172,11 @@ pub(super) enum Response {
     Copies(Option<usize>),
     /// `None` from a node that has not loaded its keys, or does not know its slots yet.
     KeyCounts(Option<Vec<DatabaseKeys>>),
+    /// As `Changes`, with the author of each.
+    AuthoredChanges {
+        keys: Option<Vec<(SlotId, Blob, u64)>>,
+        cursor: FeedCursor,
+    },
+    /// Whether the node has that client.
+    IsConnected(bool),
 }

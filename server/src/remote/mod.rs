@@ -16,7 +16,8 @@
 //! | `nodes` | commands that every node executes, such as `PUBLISH` |
 //! | `relocation` | moves the keys of a database that changes its mode |
 //! | `replicas` | `WAIT`, `WAITAOF` and a connection's own W |
-//! | `tracking` | client-side caching |
+//! | `publications` | the messages of transactions and scripts in unsharded databases |
+//! | `tracking`, `redirect` | client-side caching |
 //! | `link`, `message`, `serve` | how a call travels, and its execution |
 //! | `legacy` | the calls of peer protocols 4 and 5 |
 
@@ -29,7 +30,9 @@ mod link;
 mod merged;
 mod message;
 mod nodes;
+mod publications;
 mod receive;
+mod redirect;
 mod relay;
 mod relocation;
 mod replicas;
@@ -89,6 +92,7 @@ pub struct Proxy {
     /// See [`Self::unique_number`].
     last_number: Cell<u64>,
     lanes: RefCell<merged::Waiting>,
+    publications: publications::Publications,
 }
 
 impl Proxy {
@@ -105,6 +109,7 @@ impl Proxy {
             next_map: RefCell::default(),
             fence: RefCell::default(),
             lanes: RefCell::default(),
+            publications: Default::default(),
         });
         let this = proxy.clone();
         current::spawn(async move {
@@ -114,6 +119,7 @@ impl Proxy {
                 let this = this.clone();
                 match message {
                     ToProxy::Link(hello, socket) => current::spawn(link::accept(this, hello, socket)),
+                    ToProxy::Publish(publication) => this.queue_publication(publication),
                     ToProxy::NewMap => {
                         this.next_map.take();
                         duties.review(&this);

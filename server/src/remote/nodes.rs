@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use carousel_admin::control_request::{ControlRequest, parse_setting_edits};
 use carousel_cluster::config::Feature;
-use carousel_node::clients::pubsub::{Forward, Kind, Message};
+use carousel_node::clients::pubsub::{Forward, Kind};
 use carousel_node::clients::registry::IDS_PER_RANGE;
 use carousel_node::clients::session::Session;
 use carousel_protocol::admin::is_cluster_wide_setting;
@@ -24,19 +24,19 @@ use futures::stream::{FuturesUnordered, StreamExt as _};
 
 use super::Proxy;
 use super::message::{Call, Command, Response};
+use crate::execute::messages::message_of;
 use crate::execute::observe::{Observer, seen};
 use crate::execute::reply_of;
 use crate::execute::session::{detached_session, execute_in_session};
 use crate::worker::ShardHandle;
 
 /// How long the other nodes may take to answer.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often a node with subscribers on its proxy port asks the others for their keyspace events.
 const LISTEN_PAUSE: Duration = Duration::from_secs(1);
 
 fn publish(handle: &ShardHandle, command: &OwnedCommand, forward: Forward<'_>) -> usize {
-    let (is_sharded, argv) = (command.spec.id == CommandId::SPublish, command.argv());
-    handle.node.publish(Message { is_sharded, channel: argv.get(1), payload: argv.get(2) }, forward)
+    handle.node.publish(message_of(command), forward)
 }
 
 /// Publishes a message of a script.

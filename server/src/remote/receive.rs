@@ -20,6 +20,7 @@ use hashbrown::HashMap;
 
 use super::execution::{Completed, Execution, Halt};
 use super::message::{Relayed, Response};
+use crate::execute::messages::Underway;
 use crate::execute::observe::Observer;
 use crate::worker::{Released, ShardHandle, Since};
 
@@ -104,12 +105,24 @@ impl Inbound {
     fn pass_on(&self, origin: u64, started: Either<Completed, oneshot::Receiver<Completed>>) -> Started {
         let (previous, started) = match started {
             Either::Left(None) => return Either::Left(Results::default()),
-            Either::Left(Some(run)) => (Previous::Finished(run.receiver), Either::Left(run.results)),
+            Either::Left(Some(run)) if run.underway.is_empty() => {
+                (Previous::Finished(run.receiver), Either::Left(run.results))
+            }
+            Either::Left(Some(run)) => {
+                let (done, results) = oneshot::channel();
+                current::spawn(send_after_messages(run.results, run.underway, done));
+                (Previous::Finished(run.receiver), Either::Right(results))
+            }
             Either::Right(running) => {
                 let ((pass_on, receiver), (done, results)) = (oneshot::channel(), oneshot::channel());
                 current::spawn(async move {
                     if let Ok(Some(run)) = running.await {
-                        drop((done.send(run.results), pass_on.send(run.receiver)));
+                        if run.underway.is_empty() {
+                            drop((done.send(run.results), pass_on.send(run.receiver)));
+                        } else {
+                            drop(pass_on.send(run.receiver));
+                            send_after_messages(run.results, run.underway, done).await;
+                        }
                     }
                 });
                 (Previous::Running(receiver), Either::Right(results))
@@ -129,6 +142,17 @@ impl Inbound {
         let observer = Observer::default().reporting(wanted);
         Serving { started: self.execute(handle, batch, sources, observer.clone()), observer, since: None }
     }
+}
+
+/// Passes results on once their messages have been delivered, so that no later request overtakes those. If any were dropped, the
+/// results are dropped too. The sender then asks for the receipts, as after a lost response.
+async fn send_after_messages(results: Results, underway: Vec<Underway>, done: oneshot::Sender<Results>) {
+    for messages in underway {
+        if messages.delivered.await.is_err() {
+            return;
+        }
+    }
+    drop(done.send(results));
 }
 
 /// Another node's batch, until its commit.

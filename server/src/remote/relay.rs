@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use carousel_commands::DirtyFlag;
 use carousel_node::clients::Client;
-use carousel_protocol::ShardId;
 use carousel_protocol::command_table::{CommandId, Place};
 use carousel_protocol::resp::Version;
+use carousel_protocol::{ShardId, SlotId};
 use carousel_relay::{
     Action, Answered, CallId, Fate, Options, Reach, RequestId, Requests, Results, Sender, Target, Traits,
 };
@@ -21,7 +21,7 @@ use carousel_script::Mentions;
 use carousel_shard::Request;
 use carousel_shard::command::{Caller, OwnedCommand};
 use carousel_shard::distributed::{Blob, Check};
-use futures::future::{Either, LocalBoxFuture};
+use futures::future::{Either, LocalBoxFuture, OptionFuture};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 
@@ -38,7 +38,8 @@ use crate::execute::{error_reply, key_slots, script};
 use crate::plan::{is_publish, is_script, reads_unnamed_keys};
 use crate::worker::{ShardHandle, Since};
 
-/// What a request uses, and how it is ordered. `commands` are data commands and scripts.
+/// What a request uses, and how it is ordered. `commands` are data commands, scripts, and messages for the primary of an unsharded
+/// database.
 ///
 /// # Errors
 /// The text of the error reply to a script that cannot run.
@@ -58,6 +59,9 @@ pub(crate) fn describe<'a>(
         names_all_keys &= database.home().is_some() || !reads_unnamed_keys(spec, argv);
         names_all_keys &= !crosses_databases(handle, (spec, argv, database));
         traits.add(spec);
+        if is_publish(spec) {
+            traits = Traits { pushes: true, publishes: true, carries_messages: true, ..traits };
+        }
         if is_script(spec) {
             let program = Program::find(handle, spec, argv)?;
             (has_script, names_all_keys) = (true, names_all_keys && slots.len() > before);
@@ -124,6 +128,8 @@ pub(crate) struct Relay {
     timer: Option<LocalBoxFuture<'static, ()>>,
     local: BTreeMap<ShardId, Local>,
     pub(crate) attached: BTreeMap<RequestId, Attached>,
+    /// The last transaction or script that may publish at its primary, until its reply is taken.
+    pub(crate) publishing: Option<(RequestId, SlotId)>,
 }
 
 impl Relay {
@@ -142,6 +148,7 @@ impl Relay {
             timer,
             local,
             attached,
+            publishing: None,
         })
     }
 
@@ -154,7 +161,12 @@ impl Relay {
     ) -> RequestId {
         self.is_due = true;
         self.set_in_flight(true);
-        self.sender.add(reach, traits, request, options)
+        let publishes = traits.publishes && matches!(reach, Reach::Slot(_)) && !is_publish(request.spec);
+        let id = self.sender.add(reach, traits, request, options);
+        if publishes {
+            self.publishing = Some((id, request.slot));
+        }
+        id
     }
 
     #[inline]
@@ -186,6 +198,7 @@ impl Relay {
             );
         }
         self.is_due |= self.sender.pop_answer();
+        self.publishing.take_if(|(last, _)| *last == id);
         self.attached.remove(&id).and_then(|attached| attached.watch).into_iter().for_each(RemoteWatch::end);
         if self.sender.is_idle() {
             self.set_in_flight(false);
@@ -293,7 +306,14 @@ impl Relay {
             }
             Action::Continue { id, reply } => {
                 let sequel = self.attached.get_mut(&id).and_then(|attached| attached.sequel.take());
-                sequel.expect("it was attached")(reply)
+                let delivered =
+                    self.sender.unpublished(id).and_then(|request| proxy.publish_again(request, &reply));
+                let reply = match sequel {
+                    Some(sequel) => sequel(reply),
+                    None => ready(reply).boxed_local(),
+                };
+                OptionFuture::from(delivered)
+                    .then(|_| reply)
                     .map(move |reply| Event::Finished(id, reply))
                     .boxed_local()
             }

@@ -60,6 +60,12 @@ pub(super) async fn execute(handle: Rc<ShardHandle>, call: Call, mut origin: Ori
             Response::Copies(Box::pin(await_own_copies(&handle, &slots, copies, wanted, is_over)).await)
         }
         Call::Changes(cursor) => Box::pin(super::tracking::serve(&handle, cursor)).await,
+        Call::AuthoredChanges(cursor) => Box::pin(super::tracking::serve_authored(&handle, cursor)).await,
+        Call::Invalidate(id, invalidations) => super::redirect::serve(&handle, id, &invalidations),
+        Call::Publish(messages) => {
+            super::publications::deliver(&handle, &messages);
+            Response::One(Ok(Answer::Done))
+        }
         Call::Settle(inquiries) => Response::Settled(Box::pin(settle(&handle, &inquiries, None)).await),
         Call::SettleOnCopies(inquiries, copies) => {
             Response::Settled(Box::pin(settle(&handle, &inquiries, Some(copies))).await)

@@ -65,7 +65,7 @@ impl Proxy {
 
     async fn follow_all(self: Rc<Self>) {
         let targets: Vec<_> = self.routes().remote_shards().collect();
-        let first = join_all(targets.iter().map(|target| self.call(*target, Call::Changes(None)))).await;
+        let first = join_all(targets.iter().map(|target| self.read_feed(*target, None))).await;
         let (followed, is_over) = (Rc::new(RefCell::new(BTreeSet::new())), Rc::new(Cell::new(false)));
         let follow = |target, cursor| {
             if followed.borrow_mut().insert(target) {
@@ -77,7 +77,7 @@ impl Proxy {
             }
         };
         for (target, response) in targets.into_iter().zip(first) {
-            if let Ok(Response::Changes { cursor, .. }) = response {
+            if let Some(Changes { cursor, .. }) = response {
                 follow(target, Some(cursor));
             }
         }
@@ -88,21 +88,38 @@ impl Proxy {
         is_over.set(true);
     }
 
+    async fn read_feed(&self, target: Target, cursor: Option<FeedCursor>) -> Option<Changes> {
+        let call =
+            if self.routes().is_one_server { Call::AuthoredChanges(cursor) } else { Call::Changes(cursor) };
+        match self.call(target, call).await.ok()? {
+            Response::AuthoredChanges { keys, cursor } => {
+                let keys = keys
+                    .map(|keys| keys.into_iter().map(|(slot, key, author)| (slot, key.0, author)).collect());
+                Some(Changes { keys, cursor })
+            }
+            Response::Changes { keys, cursor } => {
+                let keys = keys.map(|keys| keys.into_iter().map(|(slot, key)| (slot, key.0, 0)).collect());
+                Some(Changes { keys, cursor })
+            }
+            _ => None,
+        }
+    }
+
     /// Reads one shard's feed until a call fails.
     async fn follow(&self, target: Target, mut cursor: Option<FeedCursor>, is_over: &Cell<bool>) {
         let tracking = &self.handle.node.tracking;
         loop {
-            match self.call(target, Call::Changes(cursor)).await {
+            match self.read_feed(target, cursor).await {
                 _ if is_over.get() => return,
-                Ok(Response::Changes { keys, cursor: next }) => {
+                Some(Changes { keys, cursor: next }) => {
                     cursor = Some(next);
                     let Some(keys) = keys else {
                         tracking.invalidate_here();
                         continue;
                     };
-                    for (slot, key) in keys {
+                    for (slot, key, author) in keys {
                         tracking.note_report();
-                        tracking.table(self.handle.owner(slot)).changed_elsewhere(slot, &key);
+                        tracking.table(self.handle.owner(slot)).changed_elsewhere(slot, &key, author);
                     }
                 }
                 _ if cursor.is_some() => return tracking.invalidate_here(),
@@ -114,12 +131,25 @@ impl Proxy {
 
 /// Answers a `Changes` call.
 pub(super) async fn serve(handle: &ShardHandle, cursor: Option<FeedCursor>) -> Response {
+    let Changes { keys, cursor } = next_changes(handle, cursor).await;
+    let keys = keys.map(|keys| keys.into_iter().map(|(slot, key, _)| (slot, Blob(key))).collect());
+    Response::Changes { keys, cursor }
+}
+
+/// Answers an `AuthoredChanges` call.
+pub(super) async fn serve_authored(handle: &ShardHandle, cursor: Option<FeedCursor>) -> Response {
+    let Changes { keys, cursor } = next_changes(handle, cursor).await;
+    let keys =
+        keys.map(|keys| keys.into_iter().map(|(slot, key, author)| (slot, Blob(key), author)).collect());
+    Response::AuthoredChanges { keys, cursor }
+}
+
+async fn next_changes(handle: &ShardHandle, cursor: Option<FeedCursor>) -> Changes {
     let until_ns = handle.now().mono_ns + WAIT.as_nanos() as u64;
     loop {
-        let Changes { keys, cursor } = handle.node.tracking.table(handle.id).read_feed(cursor);
-        if keys.as_ref().is_none_or(|keys| !keys.is_empty()) || handle.now().mono_ns >= until_ns {
-            let keys = keys.map(|keys| keys.into_iter().map(|(slot, key)| (slot, Blob(key))).collect());
-            return Response::Changes { keys, cursor };
+        let changes = handle.node.tracking.table(handle.id).read_feed(cursor);
+        if changes.keys.as_ref().is_none_or(|keys| !keys.is_empty()) || handle.now().mono_ns >= until_ns {
+            return changes;
         }
         select(pin!(handle.news()), pin!(current::sleep(LOOK_PAUSE))).await;
     }

@@ -46,4 +46,17 @@ pub(crate) enum ToProxy {
     NewMap,
     /// A transaction across nodes is overdue.
     Recovery(carousel_shard::distributed::Recovery),
+    /// A request in an unsharded database has published.
+    Publish(Publication),
+}
+
+/// The messages of one request, on their way to the queue of their database.
+pub(crate) struct Publication {
+    pub(crate) slot: carousel_protocol::SlotId,
+    pub(crate) id: Option<carousel_node::clients::pubsub::PublicationId>,
+    pub(crate) commands: Vec<carousel_shard::command::OwnedCommand>,
+    /// What they wait for. That is known once their transaction has ended.
+    pub(crate) waits: oneshot::Receiver<super::Waits>,
+    /// Told when all nodes that answer have them.
+    pub(crate) done: oneshot::Sender<()>,
 }

@@ -75,7 +75,7 @@ use self::iteration_end::IterationEnd;
 pub(crate) use self::lanes::acceptor;
 pub(crate) use self::mailbox::run;
 pub use self::message::Message;
-pub(crate) use self::message::ToProxy;
+pub(crate) use self::message::{Publication, ToProxy};
 pub(crate) use self::script_lock::ScriptLock;
 use self::settings::CachedSettings;
 pub use self::states::Cores;
@@ -366,6 +366,11 @@ impl ShardHandle {
         let (reply, _) = oneshot::channel();
         // If the control thread is gone, the process is ending.
         let _ = self.control.send(ToControl::Request { request, reply });
+    }
+
+    /// Passes a message to a shard's proxy. Even that shard's own thread uses the mailbox, so the messages of all threads keep their order.
+    pub(crate) fn queue_for_proxy(&self, shard: ShardId, message: ToProxy) {
+        self.mailboxes[shard.index()].send(Message::Work(Box::new(move |handle| handle.tell_proxy(message))));
     }
 
     fn tell_proxy(&self, message: ToProxy) {

@@ -132,10 +132,20 @@ fn pubsub(
 ) {
     let Some(sub) = subcommand(spec, argv, reply) else { return };
     let kind = if sub.name.starts_with("SHARD") { Kind::ShardChannel } else { Kind::Channel };
+    // A script cannot ask the other nodes, as a client's own `PUBSUB` does. Its session has no id.
+    let map = (session.id == 0 && session.is_proxy()).then(|| node.map());
+    let names_of = |kind, pattern| {
+        let mut names = map
+            .as_ref()
+            .map(|map| node.pubsub.remote_names(kind, pattern, &map.unreachable))
+            .unwrap_or_default();
+        names.extend(node.pubsub.names(kind, pattern, session.only_shard));
+        names
+    };
     match sub.name {
         "CHANNELS" | "SHARDCHANNELS" if argv.len() > 3 => subcommand_syntax_error(argv, reply),
         "CHANNELS" | "SHARDCHANNELS" => {
-            let names = node.pubsub.names(kind, argv.iter().nth(2), session.only_shard);
+            let names = names_of(kind, argv.iter().nth(2));
             reply.array(names.len());
             names.iter().for_each(|name| reply.bulk(name));
         }
@@ -143,11 +153,16 @@ fn pubsub(
             reply.array(2 * (argv.len() - 2));
             for channel in argv.iter().skip(2) {
                 reply.bulk(channel);
-                reply.integer(node.pubsub.subscriber_count(kind, channel, session.only_shard) as i64);
+                let remote = map
+                    .as_ref()
+                    .map_or(0, |map| node.pubsub.remote_subscriber_count(kind, channel, &map.unreachable));
+                reply.integer(
+                    (node.pubsub.subscriber_count(kind, channel, session.only_shard) + remote) as i64,
+                );
             }
         }
-        "NUMPAT" if session.only_shard.is_some() => {
-            reply.integer(node.pubsub.names(Kind::Pattern, None, session.only_shard).len() as i64);
+        "NUMPAT" if session.only_shard.is_some() || map.is_some() => {
+            reply.integer(names_of(Kind::Pattern, None).len() as i64);
         }
         "NUMPAT" => reply.integer(node.pubsub.name_count(Kind::Pattern) as i64),
         "HELP" => help(reply, HELP),

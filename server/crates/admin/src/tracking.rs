@@ -26,7 +26,7 @@ struct Options<'a> {
 
 /// `CLIENT TRACKING on|off [REDIRECT id] [PREFIX prefix ...] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]`
 pub(super) fn tracking(argv: Argv<'_>, session: &mut Session, node: &NodeView, reply: &mut ReplyWriter<'_>) {
-    let options = match options(argv, node) {
+    let options = match options(argv, session, node) {
         Ok(options) => options,
         Err(text) => return reply.error(text),
     };
@@ -43,7 +43,7 @@ pub(super) fn tracking(argv: Argv<'_>, session: &mut Session, node: &NodeView, r
     }
 }
 
-fn options<'a>(argv: Argv<'a>, node: &NodeView) -> Result<Options<'a>, &'static str> {
+fn options<'a>(argv: Argv<'a>, session: &Session, node: &NodeView) -> Result<Options<'a>, &'static str> {
     let mut options = Options::default();
     let mut at = 3;
     while at < argv.len() {
@@ -54,7 +54,9 @@ fn options<'a>(argv: Argv<'a>, node: &NodeView) -> Result<Options<'a>, &'static 
             }
             (b"REDIRECT", Some(id)) => {
                 let id = parse_i64(id).ok_or("ERR value is not an integer or out of range")?;
-                let target = u64::try_from(id).ok().and_then(|id| node.clients.get(id));
+                let target = u64::try_from(id).ok().and_then(|id| {
+                    node.clients.get(id).or_else(|| node.tracking.stand_in(id).filter(|_| session.is_proxy()))
+                });
                 options.redirect =
                     Some(target.ok_or("ERR The client ID you want redirect to does not exist")?);
                 at += 1;

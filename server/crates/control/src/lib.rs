@@ -25,6 +25,7 @@ mod run;
 mod startup;
 mod stop;
 mod stop_signals;
+mod subscriptions;
 
 pub use catalog::users;
 pub use listen::{accept, service_ports, socket as door};

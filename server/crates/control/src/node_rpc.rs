@@ -91,6 +91,8 @@ pub enum NodeRequest {
     Relocation(crate::relocation::member::Question),
     /// How much memory and disk space does your machine have left?
     FreeSpace,
+    /// Note these counts of my subscribers.
+    Subscriptions(carousel_node::clients::pubsub::Update),
 }
 
 /// The answer.
@@ -104,7 +106,7 @@ pub enum NodeReply {
     NotUnderstood(String),
     /// To [`NodeRequest::Renew`]; `None` if the lease is refused.
     Granted(Option<Grant>),
-    /// To [`NodeRequest::Publish`]; false if the chunk is refused.
+    /// To [`NodeRequest::Publish`] and [`NodeRequest::Subscriptions`]; false if it is refused.
     Published(bool),
     /// To [`NodeRequest::FunctionsVersion`].
     FunctionsVersion(u64),
@@ -236,6 +238,9 @@ pub(super) fn node_handler(
                 }
                 Ok(NodeRequest::SafeWithoutMe) => {
                     NodeReply::SafeWithoutYou(safe_without(view, shards, from).await)
+                }
+                Ok(NodeRequest::Subscriptions(update)) => {
+                    NodeReply::Published(view.pubsub.apply_update(from, update))
                 }
                 Ok(NodeRequest::Publish(chunk)) => {
                     NodeReply::Published(messages.receive(view, from, chunk).await)

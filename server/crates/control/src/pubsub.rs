@@ -19,6 +19,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::node_rpc::{AskError, NodeReply, NodeRequest, ask};
+use crate::subscriptions::Exporter;
 
 const CHUNK_BYTES: usize = 128 * 1024;
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -40,12 +41,16 @@ pub struct Chunk {
 
 /// Publishes a new map, and makes forwarding and shard channels follow it.
 pub(super) fn publish_map(view: &Arc<NodeView>, group: &ConfigGroup, process: u64, map: MapView) {
-    let others = map.state.members.keys().copied().filter(|node| map.joined() && *node != map.me);
+    let others: BTreeSet<_> =
+        map.state.members.keys().copied().filter(|node| map.joined() && *node != map.me).collect();
     // First the outboxes: a client that sees the new member may publish at once.
-    for (node, outbox) in view.pubsub.set_peers(&others.collect::<BTreeSet<_>>()) {
+    for (node, outbox) in view.pubsub.set_peers(&others) {
         tokio::spawn(Sender { view: view.clone(), group: group.clone(), process, node }.run(outbox));
     }
     view.map.publish(map);
+    for (node, progress) in view.pubsub.set_directory_peers(&others) {
+        tokio::spawn(Exporter { view: view.clone(), group: group.clone(), process, node, progress }.run());
+    }
     view.end_moved_subscriptions();
 }
 

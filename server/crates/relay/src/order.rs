@@ -31,8 +31,10 @@ pub struct Traits {
     pub stores: bool,
     /// It can wake a consumer.
     pub pushes: bool,
-    /// It is a script that may publish, and must not overtake earlier messages.
+    /// It may publish at its primary, and must not overtake earlier messages.
     pub publishes: bool,
+    /// It has `PUBLISH` commands for its primary. If its reply comes from a receipt, it gets a sequel that sends them again.
+    pub carries_messages: bool,
     /// It is a script that may turn out to need any slot, so requests on other slots wait for its execution.
     pub may_widen: bool,
     /// It names a script by its digest.
@@ -114,6 +116,8 @@ pub(crate) struct Earlier {
     /// The slots of those that [may widen](Traits::may_widen).
     widening: SomeSlots,
     stores: SomeSlots,
+    /// The slots of those that [may publish](Traits::publishes). One slot keeps the order of its messages.
+    publishing: SomeSlots,
     has_any: bool,
     has_messages: bool,
     has_unexecuted: bool,
@@ -139,6 +143,7 @@ impl Earlier {
                     self.closed.as_ref().is_none_or(|closed| !closed.contains(*slot))
                         && is_stored(SomeSlots::One(*slot))
                         && self.widening.is_within(SomeSlots::One(*slot))
+                        && (!traits.publishes || self.publishing.is_within(SomeSlots::One(*slot)))
                 }
                 Reach::Slots(slots) => {
                     self.used.as_ref().is_some_and(|used| !slots.iter().any(|slot| used.contains(*slot)))
@@ -162,6 +167,9 @@ impl Earlier {
             if closes {
                 self.closed.get_or_insert_default().insert(slot);
             }
+            if traits.publishes && progress != Progress::Executed {
+                self.publishing.add(slot);
+            }
             if traits.stores {
                 self.stores.add(slot);
             }
@@ -171,7 +179,7 @@ impl Earlier {
         }
         self.has_any = true;
         self.are_all_closed |= matches!(reach, Reach::Any);
-        self.has_messages |= matches!(reach, Reach::Message) || traits.has_sequel;
+        self.has_messages |= matches!(reach, Reach::Message) || traits.has_sequel && !traits.carries_messages;
         self.has_unexecuted |= progress != Progress::Executed || traits.has_sequel;
     }
 }

@@ -42,6 +42,8 @@ pub struct Routes {
     reads_across: bool,
     /// Other nodes may not know [`Batch`](crate::Batch)es. A sender then waits for its calls before it makes further ones.
     pub has_old_peers: bool,
+    /// All nodes support [`Feature::OneServer`].
+    pub is_one_server: bool,
     /// The state that they are from, if writes leave receipts.
     pub receipts_by: Option<Arc<ClusterState>>,
 }
@@ -57,6 +59,7 @@ impl Routes {
             are_complete: true,
             reads_across: true,
             has_old_peers: false,
+            is_one_server: true,
             receipts_by: None,
         }
     }
@@ -72,6 +75,7 @@ impl Routes {
             nodes: vec![Err("it has no primary".into())],
             reads_across: state.supports(Feature::ReadsAcross),
             has_old_peers: !state.supports(Feature::Relay),
+            is_one_server: state.supports(Feature::OneServer),
             receipts_by: has_receipts.then(|| state.clone()),
             ..Self::alone(shard_count)
         };

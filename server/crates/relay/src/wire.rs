@@ -4,12 +4,13 @@
 //! |---|---|---|---|---|
 //! | 2 | slot | | 1 | [`Status`] |
 //! | 2 | database | | 4 | length |
-//! | 1 | 1: RESP3; 2: counts as a use; 4: unsharded; 8: has options; 16: has a W | | | the reply, or the text of a refusal |
+//! | 1 | 1: RESP3; 2: counts as a use; 4: unsharded; 8: has options; 16: has a W; 32: has marks | | | the reply, or the text of a refusal |
 //! | 0 or 1 | the client's own W | | | |
 //! | 4 | number of arguments | | | |
 //! | 4 each | their lengths; then their bytes | | | |
 //!
-//! [`Options`] follow in postcard, then the number of queued commands (4 bytes), and each of those as a request without options.
+//! [`Options`] and any [`ClientMarks`] follow in postcard, then the number of queued commands (4 bytes), and each of those as a
+//! request without options.
 
 use std::ops::Range;
 
@@ -27,6 +28,7 @@ const COUNTS_AS_USE: u8 = 2;
 const UNSHARDED: u8 = 4;
 const HAS_OPTIONS: u8 = 8;
 const HAS_WRITE_QUORUM: u8 = 16;
+const HAS_MARKS: u8 = 32;
 pub(crate) const RESULT_HEADER_BYTES: usize = 5;
 
 /// Requests of one client for one shard.
@@ -65,12 +67,25 @@ pub struct Options {
     pub is_part: bool,
     /// The client caches what its scripts read.
     pub tracks_reads: bool,
+    /// They are encoded apart, and only if any is set, because peer protocol 7 lacks them.
+    #[serde(skip)]
+    pub client: ClientMarks,
+}
+
+/// What ties the effects of a request to its client, on whichever node they appear.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClientMarks {
+    /// The author of its writes, if the client tracks keys with `NOLOOP`.
+    pub author: Option<u64>,
+    /// Names the messages of a request that [carries some](crate::Traits::carries_messages): see [`crate::Sender::next_name`].
+    pub publication: Option<(u64, u64)>,
 }
 
 /// Appends a request.
 pub fn encode(out: &mut Vec<u8>, request: Request<'_>, write_quorum: Option<u8>, options: Option<&Options>) {
     let Request { slot, argv, database, version, counts_as_use, .. } = request;
     let flag = |is_set: bool, bit: u8| if is_set { bit } else { 0 };
+    let marks = options.map(|options| options.client).filter(|marks| *marks != ClientMarks::default());
     out.reserve(16 + 4 * argv.len() + argv.parts().0.len());
     out.extend_from_slice(&database.home().unwrap_or(slot).get().to_le_bytes());
     out.extend_from_slice(&database.get().to_le_bytes());
@@ -79,6 +94,7 @@ pub fn encode(out: &mut Vec<u8>, request: Request<'_>, write_quorum: Option<u8>,
             | flag(counts_as_use, COUNTS_AS_USE)
             | flag(database.home().is_some(), UNSHARDED)
             | flag(options.is_some(), HAS_OPTIONS)
+            | flag(marks.is_some(), HAS_MARKS)
             | flag(write_quorum.is_some(), HAS_WRITE_QUORUM),
     );
     if let Some(copies) = write_quorum {
@@ -89,6 +105,9 @@ pub fn encode(out: &mut Vec<u8>, request: Request<'_>, write_quorum: Option<u8>,
     argv.iter().for_each(|arg| out.extend_from_slice(arg));
     let Some(options) = options else { return };
     *out = postcard::to_extend(options, std::mem::take(out)).expect("numbers and bytes always encode");
+    if let Some(marks) = marks {
+        *out = postcard::to_extend(&marks, std::mem::take(out)).expect("numbers always encode");
+    }
     out.extend_from_slice(&(options.queued.len() as u32).to_le_bytes());
     for command in &options.queued {
         let OwnedCommand { spec, database, counts_as_use, .. } = *command;
@@ -153,6 +172,9 @@ impl Decoded {
         if this.flags & HAS_OPTIONS != 0 {
             let mut options: Box<Options>;
             (options, *rest) = postcard::take_from_bytes(rest).ok()?;
+            if this.flags & HAS_MARKS != 0 {
+                (options.client, *rest) = postcard::take_from_bytes(rest).ok()?;
+            }
             for _ in 0..u32::from_le_bytes(take(rest)?) {
                 options.queued.push(Self::read(all, rest, args)?.request(all, args).into());
                 args.truncate(this.args.end);

@@ -56,6 +56,7 @@ const UNDECLARED: &str = carousel_shard::sharding_error!(
     "ERR On the proxy port a script that has written or published can use only the slot of its \
                           declared keys. Pass all its keys in KEYS"
 );
+const NO_CLUSTER: &str = "ERR This instance has cluster support disabled";
 const KILLED: &str = "ERR Script killed by user with SCRIPT KILL...";
 const ALL_KEYS_ON_PROXY: &str =
     carousel_shard::sharding_error!("ERR On the proxy port a script cannot run this command on all keys");
@@ -167,6 +168,9 @@ impl Host<'_> {
             _ if self.program.is_read_only && (is_write(spec) || is_publish(spec)) => {
                 Err("ERR Write commands are not allowed from read-only scripts.".into())
             }
+            _ if caller.database.home().is_some() && self.session.is_proxy() && shows_cluster(spec, argv) => {
+                Err(NO_CLUSTER.into())
+            }
             Plan::Reject(_) => Err(self.outside_slot(OTHER_SLOT).into()),
             Plan::Session | Plan::Report => {
                 self.execute_without_keys(OwnedCommand::of_caller(caller, spec, argv), out)
@@ -192,14 +196,12 @@ impl Host<'_> {
         command: OwnedCommand,
         out: &mut Vec<u8>,
     ) -> Result<(), Cow<'static, str>> {
-        let Context { handle, caller, keyspace, has_effects, .. } = &mut *self.context;
-        *has_effects |= is_publish(command.spec);
-        if let Keyspace::Copied(copies) = keyspace
-            && is_publish(command.spec)
-        {
-            ReplyWriter::new(out, caller.version).integer(copies.publish(handle, command) as i64);
+        if is_publish(command.spec) && self.session.is_proxy() {
+            self.context.publish(command, true, out);
             return Ok(());
         }
+        let Context { handle, caller, keyspace, has_effects, .. } = &mut *self.context;
+        *has_effects |= is_publish(command.spec);
         let at = out.len();
         (self.session.database, self.session.version) = (caller.database.plain(), caller.version);
         execute_in_session(&command, self.session, handle, out, handle.now());
@@ -402,6 +404,12 @@ impl Host<'_> {
         out.extend(suspender.wait(copy::in_steps(transaction, &command)));
         Ok(())
     }
+}
+
+/// Whether a command exists only in a cluster. `CLUSTER KEYSLOT` just computes a hash.
+fn shows_cluster(spec: &CommandSpec, argv: Argv<'_>) -> bool {
+    spec.id == CommandId::ClusterScan
+        || spec.id == CommandId::Cluster && !argv.get(1).eq_ignore_ascii_case(b"KEYSLOT")
 }
 
 impl carousel_script::Host for Host<'_> {

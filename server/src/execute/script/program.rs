@@ -127,7 +127,10 @@ impl Program {
             Code::Function(function) => (function.flags(), true),
         };
         let (no_writes, is_ro_command) = (flags.contains(Flags::NO_WRITES), !may_write(spec));
-        if flags.contains(Flags::NO_CLUSTER) && handle.node.is_cluster() {
+        if flags.contains(Flags::NO_CLUSTER)
+            && handle.node.is_cluster()
+            && !handle.node.clients.is_standalone()
+        {
             return Err("ERR Can not run script on cluster, 'no-cluster' flag is set.".into());
         }
         if has_flags && is_ro_command && !no_writes {

@@ -81,6 +81,8 @@ pub enum Feature {
     NoFlush,
     /// A connection's own W in relayed requests.
     RelayedQuorum,
+    /// Ordered messages, shared counts of subscribers, and `NOLOOP` and `REDIRECT` across nodes.
+    OneServer,
 }
 
 impl Feature {
@@ -111,6 +113,7 @@ impl Feature {
             | Self::FreeSpace
             | Self::SeveralDatabases
             | Self::NoFlush
+            | Self::OneServer
             | Self::RelayedQuorum => 8,
         }
     }
@@ -142,6 +145,7 @@ impl Feature {
             Self::Rewinds => "Rewinds of diverged copies",
             Self::FreeSpace => "Reports of free space",
             Self::NoFlush => "Sessions with NOFLUSH",
+            Self::OneServer => "Ordered messages and tracking options across nodes",
             Self::RelayedQuorum => "Relayed writes with CLIENT QUORUM W",
             Self::Lanes => "Shared connections",
             Self::Timelines => "Timelines",

@@ -17,7 +17,7 @@ pub use in_flight::InFlight;
 pub use mode::{Mode, Routing};
 pub use monitors::{MonitorHandle, Monitors};
 pub use pause::{HeldWrites, Pause, PauseKind};
-pub use push::{Activity, start_wakeups};
+pub use push::{Activity, Invalidations, start_wakeups};
 pub use registry::{Client, ClientAddr, ClientHandle, ClientNames, ClientRegistry, Unblock};
 pub use tracking::{
     Changes, ClientTracking, FeedCursor, Following, RequestTracker, Tracker, TrackingHandle, TrackingMode,

@@ -610,6 +610,15 @@ impl ClientRegistry {
         ClientHandle { registry: self.clone(), client }
     }
 
+    /// A client with this id that has no connection, and is in no list.
+    pub(super) fn unlisted(id: u64, shard: ShardId, now: Now) -> ClientHandle {
+        let nowhere = SocketAddr::from(([0, 0, 0, 0], 0));
+        let registry = Arc::new(Self { last_id: AtomicU64::new(id - 1), ..Self::default() });
+        let handle = registry.register(nowhere, nowhere, shard, now);
+        registry.remove(id);
+        handle
+    }
+
     /// How many there are.
     pub fn len(&self) -> usize {
         self.count.load(Ordering::Relaxed)

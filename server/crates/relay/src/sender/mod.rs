@@ -112,6 +112,8 @@ struct Entry {
     since_ns: Option<u64>,
     /// A part of a response.
     reply: Option<(Rc<Vec<u8>>, Range<usize>)>,
+    /// See [`Sender::unpublished`].
+    is_unpublished: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -254,8 +256,20 @@ impl Sender {
             bytes,
             since_ns: None,
             reply: None,
+            is_unpublished: false,
         });
         RequestId(self.first + self.entries.len() - 1)
+    }
+
+    /// The origin, and a number for the next request that is added. Unlike a ticket, they stay when the request is sent again.
+    pub fn next_name(&self) -> (u64, u64) {
+        (self.origin, (self.first + self.entries.len()) as u64)
+    }
+
+    /// The encoded request of an [`Action::Continue`], if its primary may not have sent the messages that it carries.
+    pub fn unpublished(&self, id: RequestId) -> Option<&[u8]> {
+        let entry = &self.entries[id.0 - self.first];
+        entry.is_unpublished.then(|| self.encoded_of(entry))
     }
 
     /// Takes so many tickets, and returns the first. The driver needs one for a write that it executes by itself.
@@ -334,7 +348,7 @@ impl Sender {
         self.reply_bytes = self.reply_bytes + reply.1.len() - self.entry(id).reply().len();
         let entry = self.entry(id);
         (entry.state, entry.reply) = (State::Answered(fate), Some(reply));
-        if entry.traits.has_sequel && fate == Fate::Replied {
+        if (entry.traits.has_sequel || entry.is_unpublished) && fate == Fate::Replied {
             (entry.reach, entry.traits) = (Reach::Message, Traits::default());
             self.set_back(id, State::Waiting);
         }

@@ -47,6 +47,7 @@ impl Sender {
 
     /// The driver has executed a request, or its sequel.
     pub fn on_finished(&mut self, id: RequestId, reply: Vec<u8>) {
+        self.entry(id).is_unpublished = false;
         if self.entry(id).reach != Reach::Message {
             self.tasks -= 1;
             self.tasks_max = if reply.len() > BUFFER_BYTES_KEPT {
@@ -163,7 +164,10 @@ impl Sender {
             let slot = entry.slot();
             match findings.get(&slot).map(|finding| finding.verdict(number, entry.traits.queued)) {
                 None => {}
-                Some(Verdict::Reply(reply)) => self.answer_with(id, Fate::Replied, reply),
+                Some(Verdict::Reply(reply)) => {
+                    entry.is_unpublished = entry.traits.carries_messages;
+                    self.answer_with(id, Fate::Replied, reply);
+                }
                 Some(Verdict::SendAgain) => self.refuse(id, time, || not_served(slot, NO_ANSWER)),
                 Some(Verdict::Unknown) => self.fail(id, Fate::Unknown, &outcome_unknown(slot)),
             }

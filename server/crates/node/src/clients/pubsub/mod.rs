@@ -4,18 +4,23 @@
 //! under a read lock. Subscriptions change under the write lock, so no message is queued for a subscription that has
 //! ended. In a cluster the message is also added to an outbox for each other node that may have subscribers.
 
+mod directory;
+mod duplicates;
 mod outbox;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use carousel_commands::{Case, glob_match};
 use carousel_protocol::resp::{ReplyWriter, Version};
 use carousel_protocol::{NodeId, ShardId, SlotId, key_slot};
+pub use directory::{Progress, Update};
+pub use duplicates::{Duplicates, PublicationId};
 pub use outbox::{BATCH_BYTES_MAX, Outbox, decode_batch};
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
+use serde::{Deserialize, Serialize};
 
 use super::Client;
 use crate::limits;
@@ -35,7 +40,7 @@ pub fn forwarded_by_thread() -> u64 {
 }
 
 /// The three kinds of subscription. Each has its own set of names.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum Kind {
     Channel,
     Pattern,
@@ -68,6 +73,7 @@ pub enum Forward<'a> {
 #[derive(Default)]
 pub struct PubSub {
     state: RwLock<State>,
+    pub duplicates: Mutex<Duplicates>,
     /// Subscribers that were disconnected at their hard output limit.
     pub overflows: AtomicU64,
     /// Messages that could not be forwarded, counted once per node that missed them.
@@ -85,6 +91,7 @@ struct State {
     /// By client id. Each has at least one subscription.
     subscribers: BTreeMap<u64, Subscriber>,
     outboxes: BTreeMap<NodeId, Arc<Outbox>>,
+    directory: directory::Directory,
 }
 
 struct Subscriber {
@@ -97,12 +104,14 @@ struct Subscriber {
 pub struct SubscriberHandle {
     pubsub: Arc<PubSub>,
     client: Arc<Client>,
+    /// The client has subscribed or unsubscribed since its connection last cleared this.
+    pub has_changed: AtomicBool,
 }
 
 impl PubSub {
     /// The handle by which a client subscribes.
     pub fn join(self: &Arc<Self>, client: Arc<Client>) -> SubscriberHandle {
-        SubscriberHandle { pubsub: self.clone(), client }
+        SubscriberHandle { pubsub: self.clone(), client, has_changed: AtomicBool::new(false) }
     }
 
     /// Delivers a message and forwards it. Returns the number of subscriptions on this node that it matched.
@@ -291,6 +300,7 @@ impl State {
         subscriber.publish_count(kind);
         let clients = self.names[kind as usize].entry(name.into()).or_default();
         clients.insert(clients.partition_point(|other| other.id < client.id), client.clone());
+        self.note_change(kind, name);
     }
 
     fn remove(&mut self, client: &Client, kind: Kind, name: &[u8]) {
@@ -307,6 +317,7 @@ impl State {
         if clients.is_empty() {
             self.names[kind as usize].remove(name);
         }
+        self.note_change(kind, name);
     }
 }
 
@@ -319,10 +330,12 @@ impl Subscriber {
 impl SubscriberHandle {
     pub fn subscribe(&self, kind: Kind, name: &[u8]) {
         self.pubsub.state.write().add(&self.client, kind, name);
+        self.has_changed.store(true, Ordering::Relaxed);
     }
 
     pub fn unsubscribe(&self, kind: Kind, name: &[u8]) {
         self.pubsub.state.write().remove(&self.client, kind, name);
+        self.has_changed.store(true, Ordering::Relaxed);
     }
 
     /// The client's subscriptions of one kind.

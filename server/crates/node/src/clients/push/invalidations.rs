@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 
 use carousel_protocol::resp::{ReplyWriter, Version};
+use serde::{Deserialize, Serialize};
 
 /// Bytes of key names that may wait for a client. Beyond this, all of its keys are invalidated at once.
 pub(super) const KEY_BYTES_MAX: usize = 16 * 1024 * 1024;
@@ -15,7 +16,7 @@ pub(super) const KEY_BYTES_MAX: usize = 16 * 1024 * 1024;
 const CHANNEL: &[u8] = b"__redis__:invalidate";
 
 /// How keys are grouped into messages.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(in crate::clients) enum Grouping {
     /// One message per key.
     #[default]
@@ -24,15 +25,17 @@ pub(in crate::clients) enum Grouping {
     Together,
 }
 
-/// See the module.
-#[derive(Default)]
-pub(super) struct Invalidations {
+/// The keys that one client must drop. Its encoding is part of the peer protocol.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub struct Invalidations {
     keys: BTreeSet<Box<[u8]>>,
+    #[serde(skip)]
     key_bytes: usize,
     /// All keys are invalid. `keys` is empty then.
     all: bool,
     grouping: Grouping,
     /// Keys of requests whose replies have not been written.
+    #[serde(skip)]
     deferred: BTreeSet<Box<[u8]>>,
 }
 
@@ -54,6 +57,13 @@ impl Invalidations {
             self.keys.clear();
             (self.key_bytes, self.all) = (0, true);
         }
+    }
+
+    pub(super) fn add_all(&mut self, other: &Self) {
+        if other.all {
+            self.add(None, other.grouping);
+        }
+        other.keys.iter().for_each(|key| self.add(Some(key), other.grouping));
     }
 
     pub(super) fn defer(&mut self, key: &[u8]) {

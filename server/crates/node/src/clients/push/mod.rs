@@ -21,7 +21,7 @@ use std::task::Waker;
 use carousel_protocol::resp::Version;
 use carousel_shard::blocking::Claim;
 pub(super) use invalidations::Grouping;
-use invalidations::Invalidations;
+pub use invalidations::Invalidations;
 use parking_lot::Mutex;
 use wakeups::Task;
 pub use wakeups::start_wakeups;
@@ -153,6 +153,13 @@ impl Client {
         }
     }
 
+    /// Queues invalidations that another node has redirected to this client.
+    pub fn push_invalidations(&self, invalidations: &Invalidations) {
+        if self.accepts_invalidations() {
+            self.pushes.add(|state| state.invalidations.add_all(invalidations));
+        }
+    }
+
     /// Holds back invalidations of `key` until the replies of the current batch have been written.
     pub(super) fn defer_invalidation(&self, key: &[u8]) {
         self.pushes.change(|state| state.invalidations.defer(key));
@@ -218,6 +225,14 @@ impl Client {
             self.encode_invalidations(&invalidations, out);
             state.writing_bytes = out.len();
         });
+    }
+
+    /// Takes the invalidations of a stand-in, for the caller to forward.
+    pub fn take_invalidations(&self) -> Invalidations {
+        self.pushes.change(|state| {
+            state.is_woken = false;
+            state.invalidations.take_all()
+        })
     }
 
     /// Takes the queued messages, for the caller to send with its replies.

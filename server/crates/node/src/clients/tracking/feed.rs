@@ -16,15 +16,15 @@ pub type FeedCursor = (u64, u64);
 
 /// What follows a cursor.
 pub struct Changes {
-    /// `None` if they are not all known, so that any key may have changed.
-    pub keys: Option<Vec<(SlotId, Vec<u8>)>>,
+    /// Each with its author, or 0. `None` if they are not all known, so that any key may have changed.
+    pub keys: Option<Vec<(SlotId, Vec<u8>, u64)>>,
     /// Where to go on.
     pub cursor: FeedCursor,
 }
 
 pub(super) struct Feed {
     id: u64,
-    keys: VecDeque<(SlotId, Box<[u8]>)>,
+    keys: VecDeque<(SlotId, Box<[u8]>, u64)>,
     /// The number of keys that it has dropped.
     first: u64,
     bytes: usize,
@@ -43,10 +43,10 @@ impl Feed {
         }
     }
 
-    pub(super) fn push(&mut self, slot: SlotId, key: &[u8]) {
-        self.keys.push_back((slot, key.into()));
+    pub(super) fn push(&mut self, slot: SlotId, key: &[u8], author: u64) {
+        self.keys.push_back((slot, key.into(), author));
         self.bytes += key.len() + ENTRY_BYTES;
-        while let Some((_, dropped)) = self.keys.pop_front_if(|_| self.bytes > BYTES_MAX) {
+        while let Some((_, dropped, _)) = self.keys.pop_front_if(|_| self.bytes > BYTES_MAX) {
             self.bytes -= dropped.len() + ENTRY_BYTES;
             self.first += 1;
         }
@@ -58,7 +58,7 @@ impl Feed {
         let from = cursor.filter(|(id, at)| *id == self.id && (self.first..=end).contains(at));
         let keys = from.map(|(_, at)| self.keys.range((at - self.first) as usize..));
         Changes {
-            keys: keys.map(|keys| keys.map(|(slot, key)| (*slot, key.to_vec())).collect()),
+            keys: keys.map(|keys| keys.map(|(slot, key, author)| (*slot, key.to_vec(), *author)).collect()),
             cursor: (self.id, end),
         }
     }

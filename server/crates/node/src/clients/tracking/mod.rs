@@ -5,6 +5,7 @@
 //! one word of its shard to learn whether anything is tracked.
 
 mod feed;
+mod stand_in;
 mod table;
 mod tracker;
 
@@ -18,8 +19,8 @@ use parking_lot::Mutex;
 pub use table::TrackingTable;
 pub use tracker::Tracker;
 
-use super::Client;
 use super::push::Grouping;
+use super::{Client, ClientHandle};
 
 /// The client tracking of a node.
 pub struct ClientTracking {
@@ -28,6 +29,8 @@ pub struct ClientTracking {
     /// By client id.
     trackers: Mutex<BTreeMap<u64, Arc<Tracker>>>,
     following: Mutex<Following>,
+    /// By the id of the connection that each stands for.
+    stand_ins: Mutex<BTreeMap<u64, ClientHandle>>,
     /// See [`Self::reports`].
     reports: AtomicU64,
 }
@@ -84,6 +87,7 @@ impl ClientTracking {
         Self {
             tables: (0..shard_count).map(|_| Arc::default()).collect(),
             trackers: Mutex::default(),
+            stand_ins: Mutex::default(),
             following: Mutex::new(Following::No),
             reports: AtomicU64::new(0),
         }
@@ -249,6 +253,11 @@ impl TrackingHandle {
     /// Whether the client's own writes invalidate nothing.
     pub fn no_loop(&self) -> bool {
         self.tracker.no_loop.load(Ordering::Relaxed)
+    }
+
+    /// With `NOLOOP`, the number that marks the client's writes on any node.
+    pub fn author(&self) -> Option<u64> {
+        self.no_loop().then_some(self.tracker.alias)
     }
 
     /// See [`Self::no_loop`].

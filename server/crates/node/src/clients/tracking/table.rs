@@ -8,7 +8,7 @@ use carousel_commands::{Audience, KeyTracker};
 use carousel_protocol::SlotId;
 
 use super::feed::{Changes, Feed, FeedCursor};
-use super::tracker::Tracker;
+use super::tracker::{ALIAS_BIT, Tracker};
 
 /// See the module.
 pub struct TrackingTable {
@@ -101,8 +101,8 @@ impl TrackingTable {
     }
 
     /// A key has changed on another node. Only the clients of the proxy port expect to hear of that.
-    pub fn changed_elsewhere(&self, slot: SlotId, key: &[u8]) {
-        self.invalidate(slot, key, 0, false);
+    pub fn changed_elsewhere(&self, slot: SlotId, key: &[u8], author: u64) {
+        self.invalidate(slot, key, author, false);
     }
 
     /// The keys that have changed after a cursor. The first call begins to note them.
@@ -117,7 +117,9 @@ impl TrackingTable {
 
     fn invalidate(&self, slot: SlotId, key: &[u8], author: u64, is_here: bool) {
         self.change(|state| {
-            state.feed.iter_mut().filter(|_| is_here).for_each(|feed| feed.push(slot, key));
+            // On another node, a plain id could name another client.
+            let alias = if author & ALIAS_BIT == 0 { 0 } else { author };
+            state.feed.iter_mut().filter(|_| is_here).for_each(|feed| feed.push(slot, key, alias));
             let named = state.prefixes.iter().filter(|(prefix, tracker)| {
                 key.starts_with(prefix) && (is_here || tracker.client.is_proxy())
             });

@@ -4,15 +4,21 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use carousel_protocol::resp::{ReplyWriter, Version};
+use carousel_runtime::random::random_bytes;
 use parking_lot::Mutex;
 
 use crate::clients::Client;
 use crate::clients::push::Grouping;
 use crate::limits;
 
+/// Set in every [`Tracker::alias`], and in no client id.
+pub(super) const ALIAS_BIT: u64 = 1 << 63;
+
 /// Sends the invalidations of one client. It stays in the tracking tables for a while after tracking has ended.
 pub struct Tracker {
     pub(super) client: Arc<Client>,
+    /// Names the client as the author of relayed writes. It is random, because two nodes may have given out the same id.
+    pub(super) alias: u64,
     /// `REDIRECT`: the client that receives the invalidations instead.
     pub(super) redirect: Mutex<Option<Arc<Client>>>,
     grouping: Grouping,
@@ -27,6 +33,7 @@ impl Tracker {
     pub(super) fn new(client: Arc<Client>, grouping: Grouping) -> Self {
         Self {
             client,
+            alias: u64::from_le_bytes(random_bytes()) | ALIAS_BIT,
             redirect: Mutex::default(),
             grouping,
             no_loop: AtomicBool::new(false),
@@ -37,6 +44,7 @@ impl Tracker {
 
     pub(super) fn end(&self) {
         self.has_ended.store(true, Ordering::Relaxed);
+        *self.redirect.lock() = None;
     }
 
     pub(super) fn has_ended(&self) -> bool {
@@ -45,7 +53,7 @@ impl Tracker {
 
     /// Whether a write by the client `author` causes no invalidation.
     pub(super) fn ignores(&self, author: u64) -> bool {
-        author == self.client.id && self.no_loop.load(Ordering::Relaxed)
+        (author == self.client.id || author == self.alias) && self.no_loop.load(Ordering::Relaxed)
     }
 
     /// Invalidates one key, or all keys.

@@ -14,6 +14,7 @@ from clients import Bank, Flushes, Locks, Pipelines, Queues, Reconnects, Registe
 from databases import Databases
 from deployment import RECOVERY_LIMIT_S, SHAPES, Deployment, tell
 from events import FAULTS, OPERATIONS, Event
+from messages import Messages
 from scene import Scene
 from scheduler import CONTROLS, SEED, elapsed_s
 from trials import Caches, FreshReads, NodeCommands, Quorums, Scans, Scripts, Turns, Watches
@@ -30,6 +31,7 @@ OTHERS: dict[str, Callable[[Scene], Workload]] = {
     "node-commands": NodeCommands,
     "scripts": Scripts,
     "quorums": Quorums,
+    "messages": Messages,
 }
 # These send so little that every seed has them.
 CHEAP: dict[str, Callable[[Scene], Workload]] = {

@@ -28,7 +28,8 @@ class Messages(Trials):
             else:
                 commands.append(["EVAL", SCRIPT, 1, key, value])
         await asyncio.sleep(self.scene.dice.uniform(0, 0.002))
-        return self.succeeded(*await writer.pipeline(commands))
+        # It stops at the first error, because a refused command also aborts its EXEC.
+        return all(map(self.succeeded, await writer.pipeline(commands)))
 
     async def listen(self, subscriber: Connection) -> list[str]:
         assert subscriber.stream

@@ -244,9 +244,9 @@ def test_publish_reaches_and_counts_the_subscribers_of_all_nodes(connect, keys):
     assert publisher.call("PUBSUB", "NUMPAT") == b":1\r\n"
     assert publisher.call("PUBLISH", "news", "plain") == b":5\r\n"
     assert transaction(publisher, ("SET", keys[1], 1), ("PUBLISH", "news", "queued")) == b"*2\r\n" + OK + b":5\r\n"
-    # A script counts the receivers of its own node. This one runs again for each key, but publishes once.
+    # This script runs again for each key, but publishes once.
     script = "local count = redis.call('PUBLISH', 'news', 'script') redis.call('DEL', ARGV[1]) return count"
-    assert publisher.call("EVAL", script, 0, keys[1]) == b":2\r\n"
+    assert publisher.call("EVAL", script, 0, keys[1]) == b":5\r\n"
     for index, raw in enumerate(subscribers):
         head = ["message"] if index < 3 else ["pmessage", "n*"]
         for text in ("plain", "queued", "script"):

@@ -32,7 +32,7 @@ def in_zones(zones, *arguments):
     return cluster.form(nodes, *arguments)
 
 
-@pytest.mark.parametrize("mode", [[], ["--standalone"]], ids=["sharded", "standalone"])
+@pytest.mark.parametrize("mode", [[], ["--standalone", "--server-scope", "cluster"]], ids=["sharded", "standalone"])
 def test_a_good_cluster_has_no_problem_until_a_node_differs(mode):
     with in_zones("abc", *mode) as cluster:
         first, _, odd = cluster.nodes

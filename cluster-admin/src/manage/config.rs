@@ -20,6 +20,9 @@ const SET_TIMEOUT: Duration = Duration::from_secs(300);
 const STORE_TIMEOUT: Duration = Duration::from_secs(30);
 const TIMEOUT: Duration = Duration::from_secs(10);
 
+/// A node stores this setting in the cluster by itself.
+pub const SERVER_SCOPE: &str = "server-scope";
+
 /// Their values are shown only if they are asked for by name.
 pub const SECRETS: [&str; 6] = [
     "requirepass",
@@ -125,6 +128,20 @@ pub async fn run(target: &Target, args: ConfigArgs) -> Result<Verdict> {
     }
 }
 
+/// Sets `server-scope cluster` in a new cluster, which may take a moment to agree on its peer protocol.
+pub async fn widen_scope(target: &Target) -> Result<()> {
+    let connection = target.connect().await?;
+    let began = std::time::Instant::now();
+    loop {
+        match request(&connection, &["CONFIG", "SET", SERVER_SCOPE, "cluster"], &[], STORE_TIMEOUT).await {
+            Err(error) if Code::behind(&error) == Code::NeedsUpgrade && began.elapsed() < TIMEOUT => {
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+            result => return result.map(drop),
+        }
+    }
+}
+
 async fn change_stored(connection: &Connection, verb: &str, args: &[String]) -> Result<ClusterSettings> {
     let reply = request(connection, &["CAROUSEL", "SETTINGS", verb], args, STORE_TIMEOUT).await?;
     Ok(serde_json::from_slice(reply.as_bytes().unwrap_or_default())?)
@@ -132,7 +149,14 @@ async fn change_stored(connection: &Connection, verb: &str, args: &[String]) -> 
 
 /// Stores the cluster-wide ones among the settings, and returns their names. A lone node, or a cluster with older nodes, stores none.
 async fn store(connection: &Connection, pairs: &[String]) -> Result<Vec<String>> {
-    let shared = pairs.chunks(2).filter(|pair| is_cluster_wide_setting(pair[0].as_bytes()));
+    // A value that `server-scope cluster` has stored would come back at the next restart, so it is replaced too.
+    let reply = request(connection, &["CAROUSEL", "SETTINGS"], &[], TIMEOUT).await.ok();
+    let ClusterSettings { mut stored, .. } =
+        reply.and_then(|reply| serde_json::from_slice(reply.as_bytes()?).ok()).unwrap_or_default();
+    stored.remove(SERVER_SCOPE);
+    let shared = pairs.chunks(2).filter(|pair| {
+        is_cluster_wide_setting(pair[0].as_bytes()) || stored.contains_key(&pair[0].to_ascii_lowercase())
+    });
     let shared: Vec<_> = shared.flatten().cloned().collect();
     if shared.is_empty() {
         return Ok(Vec::new());

@@ -13,7 +13,7 @@ use crate::connect::wire::{info_field, keys_by_database};
 use crate::manage::bandwidth::Rate;
 use crate::manage::moves::{Move, MoveOptions, Wording};
 use crate::manage::node_name::NodeName;
-use crate::manage::{bandwidth, copies, database, mode, wait};
+use crate::manage::{bandwidth, config, copies, database, mode, wait};
 use crate::{Format, Verdict, human};
 
 /// `create`.
@@ -38,6 +38,10 @@ pub struct CreateArgs {
     /// Keep each database in one slot, so that it behaves as one Redis on the proxy port. The nodes must be empty
     #[arg(long)]
     pub unsharded: bool,
+
+    /// What CONFIG SET, INFO, SLOWLOG, MONITOR and requirepass cover: node or cluster [default: node]
+    #[arg(long, value_name = "SCOPE", value_parser = ["node", "cluster"], hide_possible_values = true)]
+    pub server_scope: Option<String>,
 
     /// If a node holds keys, stay until the rebalance has spread them, showing progress
     #[arg(long)]
@@ -113,6 +117,12 @@ pub async fn create(target: &Target, args: &CreateArgs) -> Result<Verdict> {
             notes
                 .context("the cluster was created, but its databases are sharded; use `database unshard`")?,
         );
+    }
+    if args.server_scope.as_deref() == Some("cluster") {
+        let done = config::widen_scope(&first).await;
+        done.context(
+            "the cluster was created, but its scope is node; use `config set server-scope cluster`",
+        )?;
     }
     // A node that holds keys starts with all slots, and a rebalance spreads them.
     let mut is_moving = created.nodes.iter().any(|node| node.slots == 0);

@@ -298,6 +298,9 @@ impl Connection {
     /// Executes a command that is neither relayed nor part of a transaction. All earlier requests have ended.
     pub(super) async fn execute_apart(&mut self, command: &OwnedCommand, plan: Plan) -> Vec<u8> {
         let (proxy, caller, mut reply) = (self.proxy.clone(), self.caller(), Vec::new());
+        if let Some(scoped) = self.scoped(command.spec, command.argv()) {
+            return Box::pin(proxy.execute_scoped(scoped, command, &mut self.session, true)).await;
+        }
         match plan {
             Plan::Remote(Remote::Slot(_)) => {
                 let command = OwnedCommand::of(command.spec, self.database, command.argv());

@@ -28,6 +28,7 @@ use crate::execute::{
     takes_steps,
 };
 use crate::plan::{CROSS_SLOT, Plan, Rejection, Remote, Target, may_write, plan, uses_database};
+use crate::remote::Scoped;
 use crate::worker::Waits;
 
 const CROSS_SLOT_HINT: &str = "a client got CROSSSLOT. If its application was written for one Redis, run \
@@ -165,6 +166,11 @@ impl Connection {
             return refused(text);
         }
         match plan {
+            Plan::Session | Plan::Report | Plan::Control | Plan::Remote(Remote::Nodes)
+                if let Some(scoped) = self.scoped(spec, argv) =>
+            {
+                later(Task::Scoped(scoped))
+            }
             Plan::Remote(remote) => self.run_remote(now, remote, spec, argv),
             Plan::Session | Plan::Transaction if let Some(behind) = self.behind_relayed(spec, argv) => {
                 Ok(behind)
@@ -215,6 +221,12 @@ impl Connection {
             Plan::Report => later(Task::Report),
             Plan::Debug => later(Task::Debug),
         }
+    }
+
+    /// How the command covers the cluster, if `server-scope` makes it.
+    #[inline]
+    pub(super) fn scoped(&self, spec: &CommandSpec, argv: Argv<'_>) -> Option<Scoped> {
+        Scoped::of(spec, argv, &self.session, &self.handle.node)
     }
 
     /// Executes a command on one shard.

@@ -25,6 +25,7 @@ use crate::execute::exec::{Exec, refusal_of_exec};
 use crate::execute::observe::{Observer, seen};
 use crate::execute::{Executed, Failure, debug, each_shard, migrate, reply_of};
 use crate::plan::{Plan, Remote, Target, is_script, may_write};
+use crate::remote::Scoped;
 use crate::worker::{Stopped, Waits};
 
 pub(super) struct Work {
@@ -48,6 +49,7 @@ pub(super) enum Task {
     Block(Option<u64>, Option<Wait>),
     EachShard(Target),
     Report,
+    Scoped(Scoped),
     Debug,
     Migrate,
     Control(ControlRequest),
@@ -61,7 +63,17 @@ impl Task {
     /// operator's command should find the writes in the log.
     fn follows_commits(&self) -> bool {
         use Task::{Control, Debug, Migrate, RemoteExec, Replicas, Report};
-        matches!(self, Report | Debug | Migrate | Control(_) | Replicas(_) | Self::Remote(_) | RemoteExec(_))
+        matches!(
+            self,
+            Report
+                | Self::Scoped(_)
+                | Debug
+                | Migrate
+                | Control(_)
+                | Replicas(_)
+                | Self::Remote(_)
+                | RemoteExec(_)
+        )
     }
 }
 
@@ -184,6 +196,10 @@ impl Connection {
             Task::EachShard(target) => {
                 timed(alone(each_shard::execute(handle, caller, command, target).await?))
             }
+            Task::Scoped(scoped) => (
+                alone(Box::pin(self.proxy.execute_scoped(scoped, command, &mut self.session, false)).await),
+                0,
+            ),
             Task::Debug => timed(alone(debug::execute(handle, caller, command).await?)),
             Task::Migrate => {
                 timed(Box::pin(migrate::execute(handle, caller, command, &mut poll_gone)).await?)

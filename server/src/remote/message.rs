@@ -84,6 +84,8 @@ pub(super) enum Call {
     Invalidate(u64, Invalidations),
     /// Messages for the node's subscribers. The response is `One`.
     Publish(Vec<super::publications::Messages>),
+    /// A part of a command under `server-scope cluster`. The response is `Scope`.
+    Scope(Box<super::scope::Question>),
 }
 
 /// Which copies of a slot are counted.
@@ -179,4 +181,5 @@ pub(super) enum Response {
     },
     /// Whether the node has that client.
     IsConnected(bool),
+    Scope(Box<super::scope::Answer>),
 }

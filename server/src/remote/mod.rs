@@ -11,6 +11,7 @@
 //! | `blocking` | waits for keys of other nodes |
 //! | `keyspace` | commands on all keys |
 //! | `key_counts` | the other nodes' part of `INFO keyspace` |
+//! | `scope` | operators' commands under `server-scope cluster` |
 //! | `search` | the `FT.*` commands, on the client port too |
 //! | `search_dialect` | the default dialect of queries, and `FT.CONFIG` |
 //! | `nodes` | commands that every node executes, such as `PUBLISH` |
@@ -36,6 +37,7 @@ mod redirect;
 mod relay;
 mod relocation;
 mod replicas;
+mod scope;
 mod search;
 mod search_dialect;
 mod search_queries;
@@ -66,6 +68,7 @@ pub(crate) use self::message::Copies;
 use self::message::{Call, Response};
 pub(crate) use self::relay::{Attached, Relay, describe};
 pub(crate) use self::replicas::{QuorumCheck, ReplicaPolls};
+pub(crate) use self::scope::Scoped;
 use self::serve::Origin;
 pub(crate) use self::serve::refusal_of_node;
 pub(crate) use self::transaction::RemoteWatch;

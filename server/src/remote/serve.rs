@@ -71,6 +71,9 @@ pub(super) async fn execute(handle: Rc<ShardHandle>, call: Call, mut origin: Ori
             Response::Settled(Box::pin(settle(&handle, &inquiries, Some(copies))).await)
         }
         Call::List { command, slots } => Box::pin(list(&handle, command, slots, stamp())).await,
+        Call::Scope(question) => {
+            Response::Scope(Box::new(Box::pin(super::scope::serve(&handle, *question)).await))
+        }
         Call::Search(search) => Box::pin(super::search::serve(&handle, *search)).await,
         Call::Node(Command(command, version)) => {
             Response::One(one_reply(super::nodes::serve(&handle, &command, version)))

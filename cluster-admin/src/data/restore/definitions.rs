@@ -59,7 +59,8 @@ pub(super) async fn restore_users(target: &Target, lines: &[u8]) -> Result<Vec<S
         .collect();
     users.retain(|words| !words.is_empty());
     users.sort_by_key(|words| words[0] == own);
-    for words in users {
+    let password = rule_for_shared_password(&connection).await?;
+    for mut words in users {
         let (name, rules) = (words[0], &words[1..]);
         let has_login = rules.iter().any(|rule| matches!(*rule, b"nopass" | b"off" | [b'#', ..]));
         if name == b"default" && !has_login {
@@ -67,9 +68,23 @@ pub(super) async fn restore_users(target: &Target, lines: &[u8]) -> Result<Vec<S
             continue;
         }
         let what = format!("the user {}", name.escape_ascii());
-        call(&connection, &what, &[&[&b"ACL"[..], b"SETUSER", name, b"reset"], rules].concat()).await?;
+        if name == b"default" {
+            words.extend(password.as_deref());
+        }
+        call(&connection, &what, &[&[&b"ACL"[..], b"SETUSER", name, b"reset"], &words[1..]].concat()).await?;
     }
     Ok(notes)
+}
+
+/// The rule that keeps the target's `requirepass`. Under `server-scope cluster`, replacing the user `default` would remove it.
+async fn rule_for_shared_password(connection: &Connection) -> Result<Option<Vec<u8>>> {
+    let value = |reply: Reply| Some(reply.as_array()?.get(1)?.as_bytes()?.to_vec());
+    if value(connection.request(&[b"CONFIG", b"GET", b"server-scope"]).await?).as_deref() != Some(b"cluster")
+    {
+        return Ok(None);
+    }
+    let password = value(connection.request(&[b"CONFIG", b"GET", b"requirepass"]).await?);
+    Ok(password.filter(|text| !text.is_empty()).map(|text| [b">", &text[..]].concat()))
 }
 
 async fn is_in_cluster(connection: &Connection) -> Result<bool> {

@@ -19,6 +19,7 @@ use carousel_protocol::admin::{HealthReport, ReplicaMap};
 
 use crate::connect::ask::Target;
 use crate::connect::code::{is_about_missing_copies, is_about_open_peer_port};
+use crate::manage::config::SERVER_SCOPE;
 use crate::manage::status;
 use crate::{Format, Verdict};
 use observe::{Node, TIMEOUT};
@@ -27,6 +28,9 @@ use report::{Kind, Report};
 /// For a moment after `create` or a restart, members are still catching up.
 const SETTLE_PATIENCE: Duration = Duration::from_secs(3);
 const SETTLE_PAUSE: Duration = Duration::from_millis(200);
+
+const NODE_SCOPE: &str = "CONFIG SET, INFO, SLOWLOG, MONITOR and requirepass cover only the node that a client has reached. \
+                          To cover all nodes, run 'cluster-admin config set server-scope cluster'";
 
 /// `doctor`.
 #[derive(Debug, clap::Args)]
@@ -58,6 +62,12 @@ pub async fn run(target: &Target, args: &DoctorArgs) -> Result<Verdict> {
     let nodes = observe::all(target, status, &mut report).await;
     check_health(&health, &target.node, &mut report);
     check_nodes(&nodes, &mut report);
+    if health.is_standalone
+        && nodes.len() > 1
+        && nodes.iter().all(|node| node.setting(SERVER_SCOPE) == "node")
+    {
+        report.notes.push(NODE_SCOPE.into());
+    }
     if status.cluster_id.is_some() {
         let map: ReplicaMap = target.carousel(&["SLOTS"], TIMEOUT).await?;
         zones::check(&nodes, &map, status.write_quorum.into(), &mut report);

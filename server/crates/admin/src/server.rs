@@ -86,35 +86,26 @@ fn set(argv: Argv<'_>, session: &mut Session, node: &NodeView, reply: &mut Reply
         Err(text) => return reply.error(&text),
     };
     let before = node.settings();
-    let mut after = Settings::clone(&before);
-    let result = change.apply(&mut after).and_then(|()| fits_process(&after, node));
-    let result = result.and_then(|()| match after.password() == before.password() {
-        true => Ok(()),
-        false => after.check_password().map_err(|why| SettingsChange::failed("requirepass", &why)),
-    });
+    let after = match node.settings_after(&change) {
+        Ok(after) => after,
+        Err(text) => return reply.error(&text),
+    };
     let reloads_tls = change.tls_setting().is_some() && (before.uses_tls() || after.uses_tls());
-    if result.is_ok() && (after.takes_work_after(&before) || reloads_tls || change.secret_setting().is_some())
+    if after.takes_work_after(&before)
+        || reloads_tls
+        || change.secret_setting().is_some()
+        || node.needs_cluster_for(&change)
     {
         session.settings_change = Some(change);
         return;
     }
-    match result.and_then(|()| node.settings.update(|settings| change.apply(settings))) {
+    match node.settings.update(|settings| change.apply(settings)) {
         Ok(()) => {
             change.warnings(&after).for_each(|warning| tracing::warn!("{warning}"));
             reply.ok();
         }
         Err(text) => reply.error(&text),
     }
-}
-
-/// Whether the process can have as many clients as it is to. Says so in Redis' words if not.
-fn fits_process(settings: &Settings, node: &NodeView) -> Result<(), String> {
-    let possible = node.process.clients_possible;
-    if settings.maxclients <= possible {
-        return Ok(());
-    }
-    let why = "The operating system is not able to handle the specified number of clients, try with";
-    Err(SettingsChange::failed("maxclients", &format!("{why} {possible}")))
 }
 
 const HELP: &str = "\

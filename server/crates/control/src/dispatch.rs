@@ -69,8 +69,10 @@ impl Control {
             ControlRequest::Join(request) => self.answer_join(request).await,
             ControlRequest::Cluster(request) => self.answer_cluster(request).await,
             ControlRequest::Save(request) => Ok(self.checkpoints.answer(request).await?),
-            ControlRequest::Configure(change) => self.configure(&change).await,
-            ControlRequest::Acl(request) => Ok(self.users.answer(request).await?),
+            ControlRequest::Configure(change) => Box::pin(self.configure_node(change)).await,
+            ControlRequest::ConfigureCluster(change) => Box::pin(self.configure_cluster(&change)).await,
+            ControlRequest::RewriteEverywhere => Box::pin(self.rewrite_everywhere()).await,
+            ControlRequest::Acl(request) => self.change_users(request).await,
             ControlRequest::Function(request) => self.functions.answer(request).await,
             ControlRequest::Shutdown { save, force, now } => {
                 self.stop_node(StopOptions { save, force, now }).await?;

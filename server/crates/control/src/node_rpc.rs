@@ -93,6 +93,8 @@ pub enum NodeRequest {
     FreeSpace,
     /// Note these counts of my subscribers.
     Subscriptions(carousel_node::clients::pubsub::Update),
+    /// Do your part of a `CONFIG` command for all nodes.
+    Scope(crate::catalog::scope::Question),
 }
 
 /// The answer.
@@ -142,6 +144,8 @@ pub enum NodeReply {
     Relocation(Option<carousel_shard::relocation::Coordination>),
     /// To [`NodeRequest::FreeSpace`].
     FreeSpace(FreeSpace),
+    /// To [`NodeRequest::Scope`]: yes, or an error reply.
+    Scope(Result<(), String>),
 }
 
 /// The sum of [`carousel_shard::view::Stats::slots_safe_without`] over a node's shards.
@@ -218,6 +222,9 @@ pub(super) fn node_handler(
                     NodeReply::Relocation(crate::relocation::member::answer(view, shards, question).await)
                 }
                 Ok(NodeRequest::FreeSpace) => NodeReply::FreeSpace(FreeSpace::here(view)),
+                Ok(NodeRequest::Scope(question)) => {
+                    NodeReply::Scope(crate::catalog::scope::answer(view, question).await)
+                }
                 Ok(NodeRequest::LastLogEnds) => NodeReply::LastLogEnds(witness.last_of(from)),
                 Ok(NodeRequest::SealWithGap(epoch, slots)) => {
                     let reply = seal_here(view, shards, epoch, &slots).await;

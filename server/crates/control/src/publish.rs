@@ -80,7 +80,7 @@ impl Publisher {
         loop {
             let state = states.borrow_and_update().clone();
             // Before the map, so that a node that serves keys has the settings, users, indexes and functions too.
-            self.settings.apply(&self.view, &state);
+            self.settings.apply(&self.view, &state).await;
             self.users.publish();
             self.indexes.publish();
             self.functions.publish();

@@ -238,7 +238,7 @@ async fn run_until_stopped(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDi
     entrances.open_to_peers(peers, group.service(), on_link)?;
     let control = Arc::new(Control {
         checkpoints: checkpoints.clone(),
-        settings: Arc::default(),
+        settings: Arc::new(AppliedSettings::new(checkpoints.clone())),
         functions: functions.clone(),
         indexes: indexes.clone(),
         users: users.clone(),
@@ -263,6 +263,8 @@ async fn run_until_stopped(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDi
     tokio::spawn(control.clone().monitor_shards());
     tokio::spawn(control.clone().watch_problems());
     tokio::spawn(control.clone().scrub());
+    tokio::spawn(control.clone().follow_scope());
+    tokio::spawn(control.clone().offer_password());
     tokio::spawn(control.clone().reload_certificates());
     tokio::spawn(control.clone().refill_when_stuck());
     tokio::spawn(control.usage.clone().run());

@@ -18,6 +18,7 @@ mod published;
 mod pubsub;
 mod readiness;
 mod role;
+pub mod scope;
 pub mod scripting;
 pub mod search;
 pub mod slot_moves;

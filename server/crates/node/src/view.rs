@@ -79,6 +79,8 @@ pub struct NodeView {
     pub shards: Box<[Arc<ShardMetrics>]>,
     /// How many keys the other members have.
     pub peer_keys: crate::metrics::PeerKeys,
+    /// `server-scope`, and the counters of all nodes.
+    pub scope: crate::scope::Scope,
     /// Which shards are busy or hung.
     pub liveness: Liveness,
     /// The connected clients.
@@ -191,6 +193,7 @@ impl NodeView {
             slot_moves: crate::slot_moves::SharedSlotMoves::default(),
             shards: (0..shard_count).map(|_| Arc::default()).collect(),
             peer_keys: Default::default(),
+            scope: Default::default(),
             liveness: Liveness::new(shard_count),
             clients: Arc::default(),
             process,

@@ -22,6 +22,7 @@ mod percentiles;
 mod proxy;
 mod renames;
 mod rewrite;
+pub mod scope;
 mod sentinel;
 mod shard_ports;
 mod spec;
@@ -111,6 +112,8 @@ with_blank! {
         pub appendfsync: AppendFsync = AppendFsync::No,
         /// What becomes of commands on keys of several slots.
         pub cross_slot: CrossSlot = CrossSlot::Auto,
+        /// What operators' commands cover. Only the value that a cluster has stored takes effect.
+        pub server_scope: ServerScope = ServerScope::Node,
         /// When checkpoints are taken for their own sake, as written; see [`Self::save_points`].
         pub save: Vec<String>,
         /// Refuse writes while the last of those has failed, where there is nothing else that a restart finds.
@@ -546,6 +549,16 @@ choice! {
         Always = "always",
         /// When the kernel likes.
         No = "no",
+    }
+}
+
+choice! {
+    /// What operators' commands cover on a port that stands for one server.
+    ServerScope {
+        /// The client's node.
+        Node = "node",
+        /// All nodes.
+        Cluster = "cluster",
     }
 }
 

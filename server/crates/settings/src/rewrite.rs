@@ -25,6 +25,9 @@ pub enum RewriteError {
 ///
 /// Comments, order, unknown lines, the encoding and the kind of line end stay. The new file replaces the old one as a whole.
 pub fn rewrite_file(settings: &Settings) -> Result<(), RewriteError> {
+    // Two rewrites at once would share the temporary file.
+    static WRITING: std::sync::Mutex<()> = std::sync::Mutex::new(());
+    let _writing = WRITING.lock();
     let path = settings.config_file.as_deref().ok_or(RewriteError::NoFile)?;
     let content = rewrite_encoded(&std::fs::read(path)?, settings)
         .map_err(|error| std::io::Error::other(format!("the file {error}")))?;

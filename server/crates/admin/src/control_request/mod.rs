@@ -157,6 +157,10 @@ pub enum ControlRequest {
     Save(SaveRequest),
     /// `CONFIG SET` of what takes more than new values
     Configure(SettingsChange),
+    /// `CONFIG SET` for all nodes.
+    ConfigureCluster(SettingsChange),
+    /// `CONFIG REWRITE` on all nodes.
+    RewriteEverywhere,
     /// `FUNCTION LOAD | DELETE | FLUSH | RESTORE`
     Function(FunctionRequest),
     /// `ACL SETUSER | DELUSER | LOAD | SAVE`

@@ -1,8 +1,8 @@
 //! `CAROUSEL SETTINGS`: the settings that the config group stores for all nodes.
 
 use carousel_cluster::config::SettingEdits;
-use carousel_protocol::admin::is_cluster_wide_setting;
 use carousel_settings::Settings;
+use carousel_settings::scope::{SERVER_SCOPE, is_sharable};
 
 /// Reads the arguments: none, `SET name value...` or `UNSET name...`.
 ///
@@ -18,8 +18,13 @@ pub fn parse_setting_edits(words: &[impl AsRef<str>]) -> Result<SettingEdits, St
     let mut settings = Settings::default();
     let edit = |words: &[_]| {
         let given = AsRef::<str>::as_ref(&words[0]);
-        let name = Settings::live_name(given).filter(|name| is_cluster_wide_setting(name.as_bytes()));
+        let name = Settings::live_name(given).filter(|name| is_sharable(name));
         let name = name.ok_or_else(|| format!("ERR '{given}' is not a cluster-wide setting"))?;
+        if name == SERVER_SCOPE {
+            return Err(
+                "ERR change server-scope with 'cluster-admin config set server-scope node|cluster'".into()
+            );
+        }
         let value =
             words.get(1).map(|value| settings.set_live(name, AsRef::<str>::as_ref(value))).transpose();
         Ok((name.to_owned(), value.map_err(|why| format!("ERR {name}: {why}"))?))
@@ -42,7 +47,7 @@ mod tests {
         assert_eq!(set, expected.map(|(name, value)| (name.to_owned(), Some(value.to_owned()))).into());
         assert_eq!(parse("UNSET busy-timeout"), Ok([("busy-timeout".into(), None)].into()));
         for line in
-            ["SET", "SET busy-timeout", "SET maxmemory 1gb", "SET busy-timeout soon", "UNSET lfu-x", "GET x"]
+            ["SET", "SET busy-timeout", "SET requirepass x", "SET busy-timeout soon", "UNSET lfu-x", "GET x"]
         {
             assert!(parse(line).is_err(), "{line}");
         }

@@ -77,6 +77,8 @@ pub enum Feature {
     FreeSpace,
     /// Transactions across nodes on keys of unsharded databases.
     SeveralDatabases,
+    /// `server-scope cluster`.
+    ServerScope,
     /// Sessions that outlive a flush.
     NoFlush,
     /// A connection's own W in relayed requests.
@@ -114,6 +116,7 @@ impl Feature {
             | Self::SeveralDatabases
             | Self::NoFlush
             | Self::OneServer
+            | Self::ServerScope
             | Self::RelayedQuorum => 8,
         }
     }
@@ -143,6 +146,7 @@ impl Feature {
             Self::DatabaseRules => "The ACL rules db= and resetdbs",
             Self::SeveralDatabases => "Requests on an unsharded database and another one",
             Self::Rewinds => "Rewinds of diverged copies",
+            Self::ServerScope => "Commands under server-scope cluster",
             Self::FreeSpace => "Reports of free space",
             Self::NoFlush => "Sessions with NOFLUSH",
             Self::OneServer => "Ordered messages and tracking options across nodes",

@@ -4,41 +4,95 @@
 //! node's file, and a later `CONFIG SET` on this node overrides the value.
 
 use std::convert::Infallible;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::Arc;
 
 use carousel_cluster::config::{ClusterState, ConfigCommand, ConfigReply, Feature, SettingEdits};
 use carousel_node::NodeView;
-use carousel_protocol::admin::ClusterSettings;
+use carousel_protocol::admin::{ClusterSettings, is_cluster_wide_setting};
+use carousel_settings::AppendFsync;
 
-use crate::error::Result;
+use crate::catalog::error::ConfigureError;
+use crate::error::{RequestError, Result};
+use crate::persistence::checkpoint::Checkpoints;
 use crate::run::Control;
 
-/// The version of the newest stored value that this process has applied.
-#[derive(Default)]
-pub(crate) struct AppliedSettings(AtomicU64);
+/// With a node's id appended, it names a stored entry that is no setting: that node has missed a `CONFIG REWRITE`.
+pub(super) const REWRITE_MARK: &str = "rewrite:";
+/// Of one value that `server-scope cluster` stores.
+const VALUE_BYTES_MAX: usize = 4096;
+
+pub(crate) struct AppliedSettings {
+    /// The version of the newest stored value that this process has applied.
+    version: tokio::sync::Mutex<u64>,
+    checkpoints: Arc<Checkpoints>,
+}
 
 impl AppliedSettings {
-    pub(crate) fn apply(&self, view: &NodeView, state: &ClusterState) {
-        let newest = state.settings.values().map(|stored| stored.version).max().unwrap_or(0);
-        let applied = self.0.fetch_max(newest, Ordering::Relaxed);
-        if newest <= applied {
-            return;
+    pub(crate) fn new(checkpoints: Arc<Checkpoints>) -> Self {
+        Self { version: Default::default(), checkpoints }
+    }
+
+    pub(crate) async fn apply(&self, view: &NodeView, state: &ClusterState) {
+        let mut applied = self.version.lock().await;
+        let mut new: Vec<_> = state.settings.iter().collect();
+        new.retain(|(name, stored)| stored.version > *applied && !name.starts_with(REWRITE_MARK));
+        let Some(newest) = new.iter().map(|(_, stored)| stored.version).max() else { return };
+        let relaxed = new
+            .iter()
+            .position(|(name, stored)| *name == "appendfsync" && stored.value != AppendFsync::Always.name());
+        // First, or a start after a power loss would believe that nothing is missing.
+        if let Some(index) = relaxed.filter(|_| view.settings().syncs_every_write())
+            && !matches!(self.checkpoints.on_dir(|dir| dir.note_unsynced()).await, Ok(Ok(())))
+        {
+            tracing::warn!(
+                "cannot apply the cluster's value of appendfsync: the data directory is not writable"
+            );
+            new.remove(index);
         }
         let Ok(()) = view.settings.update(|settings| {
-            for (name, stored) in state.settings.iter().filter(|(_, stored)| stored.version > applied) {
+            for (name, stored) in new {
                 match settings.set_live(name, &stored.value) {
-                    Ok(value) => tracing::info!("the cluster sets {name} to '{value}'"),
+                    Ok(value) => tracing::info!("the cluster sets {name} to '{}'", value.escape_debug()),
                     Err(why) => tracing::warn!("cannot apply the cluster's value of {name}: {why}"),
+                }
+                if name == "maxclients" {
+                    settings.maxclients = settings.maxclients.min(view.process.clients_possible);
                 }
             }
             Ok::<_, Infallible>(())
         });
+        *applied = newest;
     }
 }
 
+pub(super) fn check_sizes(edits: &SettingEdits) -> Result<()> {
+    for (name, value) in edits.iter().filter(|(name, _)| !is_cluster_wide_setting(name.as_bytes())) {
+        if value.as_ref().is_some_and(|value| value.len() > VALUE_BYTES_MAX) {
+            return Err(RequestError::Configure(name.clone(), ConfigureError::TooLong(VALUE_BYTES_MAX)));
+        }
+    }
+    Ok(())
+}
+
 impl Control {
-    /// Stores the edits, and gives the reachable members time to apply them. Returns all stored settings.
+    /// `CAROUSEL SETTINGS`, which edits the cluster-wide settings and any other that is stored. Returns all stored settings.
     pub(crate) async fn change_settings(&self, edits: SettingEdits) -> Result<ClusterSettings> {
+        let before = self.group.state().borrow().clone();
+        let is_shared =
+            |name: &str| is_cluster_wide_setting(name.as_bytes()) || before.settings.contains_key(name);
+        if let Some(name) = edits.keys().find(|name| !is_shared(name)) {
+            return Err(RequestError::Refused(format!("'{name}' is not a cluster-wide setting")));
+        }
+        check_sizes(&edits)?;
+        let state = self.store_settings(edits).await?;
+        let stored = state.settings.iter().filter(|(name, _)| !name.starts_with(REWRITE_MARK));
+        let mut answer = ClusterSettings::default();
+        answer.stored.extend(stored.map(|(name, stored)| (name.clone(), stored.value.clone())));
+        Ok(answer)
+    }
+
+    /// Stores the edits, and gives the reachable members time to apply them. Returns a state that has them.
+    pub(super) async fn store_settings(&self, edits: SettingEdits) -> Result<Arc<ClusterState>> {
         let mut state = self.cluster()?;
         if !edits.is_empty() {
             state.require(Feature::Settings)?;
@@ -47,14 +101,12 @@ impl Control {
             {
                 state = self.state_with(|state| state.version >= version).await?;
             }
-            self.settings.apply(&self.view, &state);
+            self.settings.apply(&self.view, &state).await;
+            // The scope takes effect with the users.
+            self.users.publish();
             // A member applies a state's settings before its functions.
             self.functions.wait_for_members().await;
         }
-        let mut answer = ClusterSettings::default();
-        answer
-            .stored
-            .extend(state.settings.iter().map(|(name, stored)| (name.clone(), stored.value.clone())));
-        Ok(answer)
+        Ok(state)
     }
 }

@@ -67,6 +67,15 @@ pub(crate) enum DatabaseError {
 /// Why `CONFIG SET` has failed. The first four are in Redis' words, which clients know.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ConfigureError {
+    #[error(
+        "each node has its own value, and server-scope is cluster. Use 'cluster-admin config set {name} VALUE' for all nodes. \
+         For one node, send CLIENT FORWARD CLUSTER first, on its client port"
+    )]
+    PerNode { name: String },
+    #[error("the nodes differ in requirepass. First run 'cluster-admin config set requirepass PASSWORD'")]
+    PasswordsDiffer,
+    #[error("the cluster stores values of at most {0} bytes")]
+    TooLong(usize),
     #[error("Unable to listen on this port. Check server logs.")]
     PortInUse,
     #[error("{NOT_BOUND}")]

@@ -6,4 +6,5 @@ pub(crate) mod databases;
 pub(crate) mod error;
 pub(crate) mod functions;
 pub(crate) mod indexes;
+pub(crate) mod scope;
 pub mod users;

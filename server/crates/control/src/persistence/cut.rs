@@ -191,6 +191,11 @@ fn cluster_wide_settings(settings: &Settings, state: &ClusterState) -> BTreeMap<
     let defaults = Settings::default();
     let specs = TABLE.iter().filter(|spec| is_cluster_wide_setting(spec.name.as_bytes()));
     let changed = specs.filter(|spec| spec.get(settings) != spec.get(&defaults));
-    let stored = state.settings.iter().map(|(name, stored)| (name.clone(), stored.value.clone()));
+    // What `server-scope cluster` has stored besides may not suit another cluster's machines.
+    let stored = state
+        .settings
+        .iter()
+        .filter(|(name, _)| is_cluster_wide_setting(name.as_bytes()))
+        .map(|(name, stored)| (name.clone(), stored.value.clone()));
     changed.map(|spec| (spec.name.to_owned(), spec.get(settings))).chain(stored).collect()
 }

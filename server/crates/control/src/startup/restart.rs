@@ -12,7 +12,8 @@ use std::sync::OnceLock;
 
 use anyhow::{Context, anyhow};
 use carousel_peer::secret::Secret;
-use carousel_settings::{Inputs, Invocation, Settings, invoke_with};
+use carousel_settings::scope::{REQUIREPASS, SERVER_SCOPE};
+use carousel_settings::{Inputs, Invocation, ServerScope, Settings, invoke_with};
 
 use crate::platform;
 
@@ -79,6 +80,12 @@ impl Restart {
         let mut handover = START.get().context("this process has not read its own settings")?.clone();
         if let Some(settings) = settings {
             handover.live_values = settings.live_values();
+            if settings.server_scope == ServerScope::Cluster {
+                // The node may merely lack the text of its cluster's password, and must not come back open.
+                handover.live_values.retain(|(name, value)| name != REQUIREPASS || !value.is_empty());
+                // A member gets the scope from its cluster again, and a removed node must not bring it to another.
+                handover.live_values.retain(|(name, _)| name != SERVER_SCOPE);
+            }
             check_named_files(settings)?;
         }
         handover.invoke()?;

@@ -9,13 +9,14 @@ pub mod pubsub;
 mod push;
 pub mod registry;
 pub mod session;
+mod taps;
 #[cfg(test)]
 mod testing;
 mod tracking;
 
 pub use in_flight::InFlight;
 pub use mode::{Mode, Routing};
-pub use monitors::{MonitorHandle, Monitors};
+pub use monitors::{MonitorFeed, MonitorHandle, Monitors};
 pub use pause::{HeldWrites, Pause, PauseKind};
 pub use push::{Activity, Invalidations, start_wakeups};
 pub use registry::{Client, ClientAddr, ClientHandle, ClientNames, ClientRegistry, Unblock};

@@ -3,24 +3,58 @@
 //! The thread that executes a command adds one line to the push queue of each monitor. Without monitors, that costs
 //! one atomic load.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
 
+use carousel_runtime::clock;
 use parking_lot::Mutex;
 
 use super::Client;
+use super::taps::Taps;
 
 /// All monitors of a node.
 #[derive(Default)]
 pub struct Monitors {
+    /// Of clients and taps.
     count: AtomicUsize,
     clients: Mutex<Vec<Arc<Client>>>,
+    taps: Mutex<Taps>,
 }
 
 /// Keeps a client among the monitors until it is dropped.
 pub struct MonitorHandle {
     monitors: Arc<Monitors>,
     client_id: u64,
+    /// The client, until the handle is dropped.
+    receiver: Arc<Mutex<Option<Arc<Client>>>>,
+}
+
+impl MonitorHandle {
+    pub fn feed(&self) -> MonitorFeed {
+        MonitorFeed(Arc::downgrade(&self.receiver))
+    }
+}
+
+/// Brings the lines of other nodes to one monitor.
+#[derive(Clone)]
+pub struct MonitorFeed(Weak<Mutex<Option<Arc<Client>>>>);
+
+impl MonitorFeed {
+    /// Whether the client still watches.
+    pub fn is_open(&self) -> bool {
+        self.0.strong_count() > 0
+    }
+
+    /// Sends the result of [`Monitors::read_tap`]. Returns whether that has disconnected the client.
+    pub fn send(&self, lines: Option<&[u8]>, bytes_max: usize) -> bool {
+        let Some(receiver) = self.0.upgrade() else { return false };
+        let is_behind =
+            |client: &mut Arc<Client>| lines.is_none_or(|lines| client.push(lines, bytes_max).is_err());
+        let Some(client) = receiver.lock().take_if(is_behind) else { return false };
+        client.kill();
+        client.wake();
+        true
+    }
 }
 
 impl Monitors {
@@ -33,20 +67,36 @@ impl Monitors {
     /// Adds a monitor, which receives every line from now on.
     pub fn join(self: &Arc<Self>, client: Arc<Client>) -> MonitorHandle {
         let client_id = client.id;
-        self.clients.lock().push(client);
+        self.clients.lock().push(client.clone());
         self.count.fetch_add(1, Ordering::Relaxed);
-        MonitorHandle { monitors: self.clone(), client_id }
+        MonitorHandle { monitors: self.clone(), client_id, receiver: Arc::new(Mutex::new(Some(client))) }
     }
 
     /// Sends a line, including its CRLF, to all monitors. Returns how many were disconnected because more than
     /// `bytes_max` would wait for them.
     pub fn feed(&self, line: &[u8], bytes_max: usize) -> usize {
+        self.with_taps(|taps| taps.feed(line, bytes_max, clock::now_ns()));
         self.clients.lock().iter().filter(|client| client.push(line, bytes_max).is_err()).count()
+    }
+
+    /// Takes the lines that wait for a monitor on another node, and keeps further ones for some seconds. `None` if too many
+    /// have waited.
+    pub fn read_tap(&self, id: u64) -> Option<Vec<u8>> {
+        self.with_taps(|taps| taps.read(id, clock::now_ns()))
+    }
+
+    fn with_taps<T>(&self, work: impl FnOnce(&mut Taps) -> T) -> T {
+        let mut taps = self.taps.lock();
+        let before = taps.count();
+        let result = work(&mut taps);
+        self.count.fetch_add(taps.count().wrapping_sub(before), Ordering::Relaxed);
+        result
     }
 }
 
 impl Drop for MonitorHandle {
     fn drop(&mut self) {
+        self.receiver.lock().take();
         self.monitors.clients.lock().retain(|client| client.id != self.client_id);
         self.monitors.count.fetch_sub(1, Ordering::Relaxed);
     }

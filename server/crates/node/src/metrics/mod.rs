@@ -1,6 +1,7 @@
 //! Counters, histograms and the slow log.
 
 mod cluster;
+mod cluster_counters;
 mod histogram;
 mod key_counts;
 mod latency;
@@ -13,6 +14,7 @@ mod shard;
 mod slowlog;
 
 pub use cluster::ClusterStats;
+pub use cluster_counters::{ClusterCounters, Figures, Ledger};
 pub use histogram::{Histogram, Times};
 pub use key_counts::PeerKeys;
 pub use latency::{LatencyMonitor, Series, Spike, event};

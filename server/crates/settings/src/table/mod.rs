@@ -14,7 +14,7 @@ use super::spec::{fixed, live};
 use super::values::no_space;
 use super::{
     AppendFsync, BULK_BYTES_MIN, CrossSlot, DebugCommand, EndpointType, EvictionPolicy, LogLevel, Pinning,
-    PubSubDefault, REDIS_VERSION, RuntimeChoice, listen_address, sentinel,
+    PubSubDefault, REDIS_VERSION, RuntimeChoice, ServerScope, listen_address, sentinel,
 };
 
 /// Every setting, in the order of `docs/reference/settings.md`.
@@ -76,6 +76,11 @@ pub const TABLE: &[SettingSpec] = &[
     live("cross-slot", "auto", choice!(cross_slot, CrossSlot)).doc(
         "Whether a command or transaction may use keys of several slots. `auto` allows it while the \
          cluster has one node. `strict` refuses it, as a larger cluster does.",
+    ),
+    live("server-scope", "node", choice!(server_scope, ServerScope)).doc(
+        "What `CONFIG SET`, `INFO`, `SLOWLOG`, `MONITOR` and similar commands cover in a standalone cluster \
+         and on the proxy port. With `cluster`, all nodes also share one `requirepass`. The cluster stores \
+         the value, and a lone node ignores it. See [server scope](../operate/server-scope.md).",
     ),
     live("save", "", words!(save, check_save)).unit("s changes").doc(
         "Schedule of checkpoints, as pairs of seconds and changes. `save 3600 1 300 100` takes one after \

@@ -29,6 +29,8 @@ pub(super) struct Local {
     pub(super) declared: Definitions,
     /// The users whose definitions the cluster did not take when this node joined.
     pub(super) not_added: BTreeSet<String>,
+    /// The cluster has `server-scope cluster`, so `users` overrides `requirepass`.
+    pub(super) has_cluster_scope: bool,
 }
 
 impl Local {

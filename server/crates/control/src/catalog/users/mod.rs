@@ -20,6 +20,7 @@ use carousel_admin::control_request::acl::AclRequest;
 use carousel_cluster::config::{ClusterState, ConfigCommand, ConfigReply, UserChange, UserEdits, Users};
 use carousel_cluster::controller::incarnation_of;
 use carousel_node::NodeView;
+use carousel_node::scope::has_cluster_scope;
 use carousel_protocol::NodeId;
 use carousel_raft::ConfigGroup;
 use carousel_settings::SettingsError;
@@ -54,7 +55,8 @@ impl OnDisk {
     pub(crate) fn load(view: &NodeView) -> Result<Self, SettingsError> {
         let settings = view.settings();
         let found = Self { local: Local::read(&settings.dir)?, declared: files::declared(&settings)? };
-        view.publish_users(&found.with_declared(found.local.users.clone()), false);
+        let users = found.with_declared(found.local.users.clone());
+        view.publish_users_in_scope(&users, false, found.local.has_cluster_scope);
         Ok(found)
     }
 
@@ -109,6 +111,7 @@ impl UserStore {
         was_member: bool,
     ) -> Result<Arc<Self>, SettingsError> {
         on_disk.local.is_copy = was_member && (on_disk.local.is_copy || on_disk.local.users.revision == 0);
+        on_disk.local.has_cluster_scope &= was_member;
         // A member without the file has started with `default` alone, like a lone node.
         let is_lone = AtomicBool::new(!on_disk.local.is_copy || on_disk.local.users.revision == 0);
         let changing = Default::default();
@@ -138,7 +141,8 @@ impl UserStore {
             users.revision = 0;
         }
         let has_joined = is_current && self.is_lone.swap(false, Ordering::Relaxed);
-        self.view.publish_users(&on_disk.with_declared(users), has_joined);
+        let is_cluster = if is_current { has_cluster_scope(&state) } else { local.has_cluster_scope };
+        self.view.publish_users_in_scope(&on_disk.with_declared(users), has_joined, is_cluster);
     }
 
     /// Whether the node has users from its time as a lone node that no cluster has been offered.
@@ -168,8 +172,15 @@ impl UserStore {
             AclRequest::Load => {
                 let declared =
                     files::declared(&settings).map_err(|error| StoreError::BadAclFile { error })?;
-                self.change(None, |users| Ok(edits::between(users, &edits::definitions(users), &declared)))
-                    .await?;
+                let replace = |users: &Users| {
+                    let mut edits = edits::between(users, &edits::definitions(users), &declared);
+                    // A file without `default` must not remove `requirepass`.
+                    edits.retain(|name, new| {
+                        new.is_some() || name != DEFAULT_USER || !self.view.scope.is_cluster()
+                    });
+                    Ok(edits)
+                };
+                self.change(None, replace).await?;
                 self.note_declared(declared).await?;
             }
             AclRequest::Save => {
@@ -257,7 +268,9 @@ impl UserStore {
     /// Replaces the file. A node that has never had a user gets none.
     async fn save(&self, local: Local) -> Result<(), StoreError> {
         let old = self.on_disk.lock().local.clone();
-        let is_empty = |local: &Local| local.users.revision == 0 && local.declared.is_empty();
+        let is_empty = |local: &Local| {
+            local.users.revision == 0 && local.declared.is_empty() && !local.has_cluster_scope
+        };
         if local != old && !(is_empty(&local) && is_empty(&old)) {
             local.write(&self.view.settings().dir).await?;
         }
@@ -324,7 +337,9 @@ impl UserStore {
         if self.has_own() {
             local.not_added = self.merge(&local.users).await?;
         }
-        self.save(Local { users: self.state().users.clone(), is_copy: true, ..local }).await?;
+        let state = self.state();
+        local.has_cluster_scope = has_cluster_scope(&state);
+        self.save(Local { users: state.users.clone(), is_copy: true, ..local }).await?;
         self.store_declared().await
     }
 

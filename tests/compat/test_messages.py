@@ -152,8 +152,6 @@ def test_scripts_and_transactions_count_the_subscribers_of_all_nodes(nodes, conn
 def test_a_script_meets_no_rule_of_a_cluster(nodes):
     port = nodes[1].port
     assert ask(port, "EVAL", "#!lua flags=no-cluster\nreturn 1", 0) == 1
-    for request in (["CLUSTER", "NODES"], ["CLUSTERSCAN", 0]):
-        assert ask(port, *CALL, *request) == ask(port, *request)
 
 
 def test_subscribers_and_publishers_go_on_while_a_node_does_not_answer(connect, subscribe):

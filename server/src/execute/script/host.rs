@@ -56,7 +56,6 @@ const UNDECLARED: &str = carousel_shard::sharding_error!(
     "ERR On the proxy port a script that has written or published can use only the slot of its \
                           declared keys. Pass all its keys in KEYS"
 );
-const NO_CLUSTER: &str = "ERR This instance has cluster support disabled";
 const KILLED: &str = "ERR Script killed by user with SCRIPT KILL...";
 const ALL_KEYS_ON_PROXY: &str =
     carousel_shard::sharding_error!("ERR On the proxy port a script cannot run this command on all keys");
@@ -167,9 +166,6 @@ impl Host<'_> {
             }
             _ if self.program.is_read_only && (is_write(spec) || is_publish(spec)) => {
                 Err("ERR Write commands are not allowed from read-only scripts.".into())
-            }
-            _ if caller.database.home().is_some() && self.session.is_proxy() && shows_cluster(spec, argv) => {
-                Err(NO_CLUSTER.into())
             }
             Plan::Reject(_) => Err(self.outside_slot(OTHER_SLOT).into()),
             Plan::Session | Plan::Report => {
@@ -404,12 +400,6 @@ impl Host<'_> {
         out.extend(suspender.wait(copy::in_steps(transaction, &command)));
         Ok(())
     }
-}
-
-/// Whether a command exists only in a cluster. `CLUSTER KEYSLOT` just computes a hash.
-fn shows_cluster(spec: &CommandSpec, argv: Argv<'_>) -> bool {
-    spec.id == CommandId::ClusterScan
-        || spec.id == CommandId::Cluster && !argv.get(1).eq_ignore_ascii_case(b"KEYSLOT")
 }
 
 impl carousel_script::Host for Host<'_> {

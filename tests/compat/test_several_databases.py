@@ -53,7 +53,7 @@ def requests_between(own, other):
 @pytest.mark.parametrize(("own", "other"), [(0, 1), (2, SHARDED), (SHARDED, 0)])
 def test_the_replies_are_those_of_one_redis(connect, tmp_path, own, other):
     ours = connect(own % 3, own)
-    with harness.reference(tmp_path) as reference, Client(reference.port, own) as theirs:
+    with harness.reference(tmp_path).start() as reference, Client(reference.port, own) as theirs:
         for requests in requests_between(own, other):
             assert ours.pipeline(*requests) == theirs.pipeline(*requests), str(requests)[:300]
 

@@ -1,4 +1,4 @@
-//! Operators' commands under `server-scope cluster`, where they cover all nodes. See decision 76.
+//! Operators' commands under `server-scope cluster`, where they cover all nodes. See decision 75.
 //!
 //! | module | job |
 //! |---|---|

@@ -1,4 +1,4 @@
-//! `CONFIG SET` and `CONFIG REWRITE` for all nodes, under `server-scope cluster`. See decision 76.
+//! `CONFIG SET` and `CONFIG REWRITE` for all nodes, under `server-scope cluster`. See decision 75.
 //!
 //! Every node that answers checks a change, and then the config group stores it. `requirepass` is stored as a hash in the user
 //! `default`. Its text only travels from node to node.

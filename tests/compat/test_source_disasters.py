@@ -5,10 +5,11 @@ import re
 import shutil
 import subprocess
 import time
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 
 import pytest
 from redis.crc import key_slot
+from redis.exceptions import ClusterDownError, TryAgainError
 
 import harness
 import healing
@@ -39,8 +40,12 @@ class Source:
     def form(self):
         healing.form(self.nodes) if len(self.nodes) > 1 else self.node.start()
 
+    def takes_writes(self):
+        with suppress(ClusterDownError, TryAgainError):
+            return proxy(self.node).delete(*(f"{{{key}}}" for key in KEYS)) == 0
+
     def append(self, letter):
-        eventually("all slots take writes", lambda: proxy(self.node).delete(*(f"{{{key}}}" for key in KEYS)) == 0)
+        eventually("all slots take writes", self.takes_writes)
         transaction = proxy(self.node).pipeline()
         for key in KEYS:
             transaction.append(key, letter)

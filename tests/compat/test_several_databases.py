@@ -91,3 +91,12 @@ def test_a_command_on_all_keys_refuses_the_whole_request(connect):
     script = client.call("EVAL", LATE_SELECT + " + redis.call('DBSIZE')", 0, 1)
     assert all(reply.text.endswith("Nothing was changed") for reply in (transaction, script))
     assert [connect(0, database).call("DBSIZE") for database in (0, 1)] == [0, 0]
+
+
+@pytest.mark.parametrize("node", range(3))
+def test_a_transaction_on_two_databases_publishes_once(connect, node):
+    subscriber, client = connect(0), connect(node)
+    subscriber.call("SUBSCRIBE", "news")
+    requests = multi(("SET", "k", 1), ("PUBLISH", "news", "moved"), ("MOVE", "k", 1))
+    assert client.pipeline(*requests, ("PUBLISH", "news", "end"))[-2:] == [["OK", 1, 1], 1]
+    assert [subscriber.reply()[2] for _ in range(2)] == ["moved", "end"]

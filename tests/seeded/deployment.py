@@ -169,6 +169,15 @@ class Deployment:
         replies = await asyncio.gather(*(ask(host, "CAROUSEL", "STATUS") for host in self.hosts))
         return {None if isinstance(reply, Error) else json.loads(reply)["config_version"] for reply in replies}
 
+    async def has_kept_order(self, versions: set[int | None]) -> bool:
+        """Whether one primary has served the clients' whole database since the nodes had these maps.
+
+        Even a healthy cluster hands slots back to their preferred primary.
+        """
+        if not self.is_cluster:
+            return True
+        return await self.home_slot() is not None and len(versions | await self.map_versions()) == 1
+
     async def await_answers(self, nodes: list[Node]) -> None:
         deadline = elapsed_s() + RECOVERY_LIMIT_S
         for node in nodes:

@@ -44,7 +44,7 @@ class Messages(Trials):
 
     async def trial(self) -> bool:
         scene, key = self.scene, self.scene.new_key("announced")
-        disturbances = scene.disturbances
+        disturbances, versions = scene.disturbances, await scene.deployment.map_versions()
         with ExitStack() as stack:
             subscribers = [stack.enter_context(endpoint.connection()) for endpoint in scene.endpoints()]
             writers = [stack.enter_context(endpoint.connection()) for endpoint in scene.endpoints()]
@@ -56,7 +56,7 @@ class Messages(Trials):
         for values in received:
             of_execs = [value for value in values if value.startswith("exec")]
             assert len(set(of_execs)) == len(of_execs), f"a message on {key} is repeated: {values}"
-        keeps_order = not scene.deployment.is_cluster or await scene.deployment.home_slot() is not None
+        keeps_order = await scene.deployment.has_kept_order(versions)
         is_calm = not scene.is_disturbed and scene.disturbances == disturbances
         # A lower count means that some node still takes another for failed.
         if not (self.succeeded(count, stored) and are_written and is_calm and count == len(subscribers)):

@@ -185,9 +185,7 @@ class Turns(Trials):
             if any(late):
                 await producer.call("RPUSH", key, *(["spare"] * len(workers)))
             replies = await pops
-        keeps_order = not scene.deployment.is_cluster or await scene.deployment.home_slot() is not None
-        # Even a healthy cluster hands slots back to their preferred primary, where the clients then block anew.
-        keeps_order &= len(versions | await scene.deployment.map_versions()) == 1
+        keeps_order = await scene.deployment.has_kept_order(versions)
         if not self.succeeded(pushed, *late, *replies) or scene.is_disturbed or scene.disturbances != disturbances:
             return False
         assert not (any(late) and were_blocked and keeps_order), (

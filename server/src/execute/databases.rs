@@ -1,7 +1,7 @@
 //! Which requests use an unsharded database and another one. They need a transaction across nodes.
 
 use carousel_cluster::config::Feature;
-use carousel_commands::keyspace::modes::named_destination;
+use carousel_commands::data::exec::named_destination;
 
 use super::observe::Seen;
 use crate::worker::ShardHandle;

@@ -4,7 +4,7 @@ mod mode_change;
 mod remote;
 
 use carousel_acl::Account;
-use carousel_commands::keyspace::modes::named_destination;
+use carousel_commands::data::exec::named_destination;
 use carousel_commands::subcommand::wrong_subcommand;
 use carousel_commands::{
     cluster_scan_has_slot, looks_up_keys, may_block, parse_scan_cursor, scan_cursor_shard, spans_slots,

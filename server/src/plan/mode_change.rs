@@ -1,7 +1,7 @@
 //! Which requests wait while databases change their mode. They wait before they are planned, because the plan depends on the mode.
 
 use carousel_cluster::config::{DatabaseModes, RelocationStage};
-use carousel_commands::keyspace::modes::named_destination;
+use carousel_commands::data::exec::named_destination;
 use carousel_protocol::Database;
 use carousel_protocol::command_table::{CommandId, CommandSpec, Group};
 use carousel_protocol::resp::Argv;

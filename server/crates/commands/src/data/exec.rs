@@ -440,6 +440,17 @@ pub fn database_of(text: &[u8], count: u16) -> Result<Database, CommandError> {
     number.and_then(Database::new).ok_or(CommandError::Database)
 }
 
+/// The database and the key that a `MOVE` or a `COPY ... DB` writes to.
+#[inline]
+pub fn named_destination<'a>(spec: &CommandSpec, argv: Argv<'a>) -> Option<(Database, &'a [u8])> {
+    let (number, key) = match spec.id {
+        CommandId::Move => (2, 1),
+        CommandId::Copy => ((4..argv.len()).rfind(|at| argv.get(at - 1).eq_ignore_ascii_case(b"DB"))?, 2),
+        _ => return None,
+    };
+    Some((database_of(argv.get(number), Database::COUNT_MAX).ok()?, argv.get(key)))
+}
+
 /// An integer argument.
 pub(super) fn integer(text: &[u8]) -> Result<i64, CommandError> {
     parse_i64(text).ok_or(CommandError::NotAnInteger)

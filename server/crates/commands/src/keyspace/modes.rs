@@ -1,21 +1,6 @@
 //! What a shard's commands must know of the modes of the databases.
 
-use carousel_protocol::command_table::{CommandId, CommandSpec};
-use carousel_protocol::resp::Argv;
 use carousel_protocol::{Database, SlotId};
-
-use crate::data::exec::database_of;
-
-/// The database and the key that a `MOVE` or a `COPY ... DB` writes to.
-#[inline]
-pub fn named_destination<'a>(spec: &CommandSpec, argv: Argv<'a>) -> Option<(Database, &'a [u8])> {
-    let (number, key) = match spec.id {
-        CommandId::Move => (2, 1),
-        CommandId::Copy => ((4..argv.len()).rfind(|at| argv.get(at - 1).eq_ignore_ascii_case(b"DB"))?, 2),
-        _ => return None,
-    };
-    Some((database_of(argv.get(number), Database::COUNT_MAX).ok()?, argv.get(key)))
-}
 
 /// The databases that are unsharded, or are changing their mode. All others are sharded.
 #[derive(Clone, Default)]

@@ -9,7 +9,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use carousel_commands::keyspace::modes::{Modes, named_destination};
+use carousel_commands::data::exec::named_destination;
+use carousel_commands::keyspace::modes::Modes;
 use carousel_commands::{OnceRequest, check_uses_only_its_key, is_stream_read, looks_up_keys};
 use carousel_protocol::command_table::coordination::{Batch, Condition};
 use carousel_protocol::command_table::{CommandId, Flags, Group, Merge};

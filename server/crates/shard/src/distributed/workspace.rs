@@ -6,7 +6,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use carousel_commands::keyspace::modes::{Modes, named_destination};
+use carousel_commands::data::exec::named_destination;
+use carousel_commands::keyspace::modes::Modes;
 use carousel_commands::{
     EffectIter, EffectSink, Exec, KeyEvent, LogRoom, Now, Tables, execute_with_events, join_payloads,
     looked_up_keys, looks_up_keys,

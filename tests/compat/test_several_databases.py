@@ -94,9 +94,10 @@ def test_a_command_on_all_keys_refuses_the_whole_request(connect):
 
 
 @pytest.mark.parametrize("node", range(3))
-def test_a_transaction_on_two_databases_publishes_once(connect, node):
+def test_a_transaction_on_two_databases_publishes_before_the_next_request(connect, node):
     subscriber, client = connect(0), connect(node)
     subscriber.call("SUBSCRIBE", "news")
-    requests = multi(("SET", "k", 1), ("PUBLISH", "news", "moved"), ("MOVE", "k", 1))
-    assert client.pipeline(*requests, ("PUBLISH", "news", "end"))[-2:] == [["OK", 1, 1], 1]
-    assert [subscriber.reply()[2] for _ in range(2)] == ["moved", "end"]
+    for key in range(20):
+        requests = multi(("SET", key, 1), ("PUBLISH", "news", "moved"), ("MOVE", key, 1))
+        assert client.pipeline(*requests, ("PUBLISH", "news", "end"))[-2:] == [["OK", 1, 1], 1]
+        assert [subscriber.reply()[2] for _ in range(2)] == ["moved", "end"]

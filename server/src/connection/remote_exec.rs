@@ -6,6 +6,7 @@
 //! In an unsharded database, messages travel with the transaction, and its primary sends them after the commit.
 
 use std::future::{Future, ready};
+use std::iter::once;
 
 use carousel_commands::data::exec::database_of;
 use carousel_commands::is_flush;
@@ -157,16 +158,22 @@ impl Connection {
             }
             _ => false,
         };
-        let mut databases = parts
+        let on_keys = parts
             .iter()
-            .filter_map(
-                |part| if let Part::OnKeys(Some(command), _) = part { Some(command.database) } else { None },
-            )
-            .chain(self.multi.watches().iter().map(|(_, database, _)| *database));
+            .filter_map(|part| if let Part::OnKeys(command, _) = part { command.as_ref() } else { None });
+        let watched = self.multi.watches().iter().map(|(_, database, _)| *database);
+        let mut databases = on_keys.clone().map(|command| command.database).chain(watched);
+        // A `MOVE` or a script can name another database.
+        let may_leave = || {
+            on_keys.clone().any(|command| {
+                !matches!(describe(&self.handle, once(seen(command)), &[]), Ok((Reach::Slot(_), _)))
+            })
+        };
         let Some(database) = databases.next().filter(|first| first.home().is_some()) else { return };
         if databases.any(|other| other != database)
             || parts[..last].iter().any(comes_first)
             || !self.primaries_publish()
+            || may_leave()
         {
             return;
         }

@@ -1,7 +1,7 @@
 //! Commands without keys, inside transactions and scripts and for other nodes.
 
 use carousel_admin::control_request::{ControlRequest, SaveRequest};
-use carousel_admin::{run_connection_command, wait_aof_reply};
+use carousel_admin::{credentials_of_hello, run_connection_command, wait_aof_reply};
 use carousel_commands::Now;
 use carousel_node::clients::ClientRegistry;
 use carousel_node::clients::session::{Login, Session};
@@ -62,7 +62,7 @@ pub(crate) fn login_after(command: &OwnedCommand, handle: &ShardHandle) -> Optio
     let (user, password) = match (command.spec.id, &args[1..]) {
         (CommandId::Auth, [password]) => (carousel_acl::DEFAULT_USER.as_bytes(), *password),
         (CommandId::Auth, [user, password]) => (*user, *password),
-        (CommandId::Hello, [_, options @ ..]) => credentials_in(options)?,
+        (CommandId::Hello, _) => credentials_of_hello(command.argv())?,
         _ => return None,
     };
     handle.node.acl.table.load().authenticate(
@@ -70,26 +70,11 @@ pub(crate) fn login_after(command: &OwnedCommand, handle: &ShardHandle) -> Optio
         password,
         handle.node.settings().password().as_deref(),
     )?;
-    // The command can still fail for its other arguments.
+    // `AUTH` with only a password fails if `default` needs none.
     let mut trial = detached_session(handle);
     let mut reply = Vec::new();
     execute_in_session(command, &mut trial, handle, &mut reply, handle.now());
     (!reply.starts_with(b"-")).then_some(trial.login)
-}
-
-/// The last user and password among the options of a `HELLO`.
-fn credentials_in<'a>(mut options: &[&'a [u8]]) -> Option<(&'a [u8], &'a [u8])> {
-    let mut found = None;
-    loop {
-        options = match options {
-            [word, user, password, rest @ ..] if word.eq_ignore_ascii_case(b"AUTH") => {
-                found = Some((*user, *password));
-                rest
-            }
-            [_setname, _name, rest @ ..] => rest,
-            _ => return found,
-        };
-    }
 }
 
 /// Schedules a checkpoint that a transaction asks for. It starts after the transaction, and no client waits for it.

@@ -92,7 +92,49 @@ pub(super) fn auth(
     }
 }
 
-/// `HELLO [version [AUTH user password] [SETNAME name]]`: nothing of it is done unless all can be.
+/// The arguments of `HELLO [version [AUTH user password] [SETNAME name]]`.
+#[derive(Default)]
+struct Hello<'a> {
+    version: Option<Version>,
+    login: Option<(&'a [u8], &'a [u8])>,
+    name: Option<&'a str>,
+}
+
+impl<'a> Hello<'a> {
+    /// An error is the text of the reply.
+    fn parse(argv: Argv<'a>) -> Result<Self, Vec<u8>> {
+        let mut hello = Self::default();
+        if argv.len() > 1 {
+            hello.version = Some(match parse_i64(argv.get(1)) {
+                Some(2) => Version::Resp2,
+                Some(3) => Version::Resp3,
+                Some(_) => return Err("NOPROTO unsupported protocol version".into()),
+                None => return Err("ERR Protocol version is not an integer or out of range".into()),
+            });
+        }
+        let mut i = 2;
+        while i < argv.len() {
+            let left = argv.len() - i - 1;
+            if argv.get(i).eq_ignore_ascii_case(b"AUTH") && left >= 2 {
+                hello.login = Some((argv.get(i + 1), argv.get(i + 2)));
+                i += 3;
+            } else if argv.get(i).eq_ignore_ascii_case(b"SETNAME") && left >= 1 {
+                hello.name = Some(printable(argv.get(i + 1)).ok_or(BAD_NAME)?);
+                i += 2;
+            } else {
+                return Err([b"ERR Syntax error in HELLO option '", argv.get(i), b"'"].concat());
+            }
+        }
+        Ok(hello)
+    }
+}
+
+/// The user and password of a well-formed `HELLO`, if it has any.
+pub fn credentials_of_hello(argv: Argv<'_>) -> Option<(&[u8], &[u8])> {
+    Hello::parse(argv).ok()?.login
+}
+
+/// `HELLO`: nothing of it is done unless all can be.
 pub(super) fn hello(
     argv: Argv<'_>,
     session: &mut Session,
@@ -100,32 +142,11 @@ pub(super) fn hello(
     reply: &mut ReplyWriter<'_>,
     now: Now,
 ) {
-    let mut version = session.version;
-    if argv.len() > 1 {
-        version = match parse_i64(argv.get(1)) {
-            Some(2) => Version::Resp2,
-            Some(3) => Version::Resp3,
-            Some(_) => return reply.error("NOPROTO unsupported protocol version"),
-            None => return reply.error("ERR Protocol version is not an integer or out of range"),
-        };
-    }
-    let (mut login, mut name) = (None, None);
-    let mut i = 2;
-    while i < argv.len() {
-        let left = argv.len() - i - 1;
-        if argv.get(i).eq_ignore_ascii_case(b"AUTH") && left >= 2 {
-            login = Some((argv.get(i + 1), argv.get(i + 2)));
-            i += 3;
-        } else if argv.get(i).eq_ignore_ascii_case(b"SETNAME") && left >= 1 {
-            let Some(valid) = printable(argv.get(i + 1)) else {
-                return reply.error(BAD_NAME);
-            };
-            name = Some(valid);
-            i += 2;
-        } else {
-            return reply.error_bytes(&[b"ERR Syntax error in HELLO option '", argv.get(i), b"'"].concat());
-        }
-    }
+    let Hello { version, login, name } = match Hello::parse(argv) {
+        Ok(hello) => hello,
+        Err(text) => return reply.error_bytes(&text),
+    };
+    let version = version.unwrap_or(session.version);
     if login.is_some_and(|(user, password)| !node.log_in(session, argv.get(0), user, password, now)) {
         return reply.error(WRONG_PASSWORD);
     }

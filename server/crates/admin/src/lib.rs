@@ -26,6 +26,7 @@ mod standalone;
 mod tracking;
 
 pub use commands::run_connection_command;
+pub use connection::credentials_of_hello;
 pub use debug::debug_refusal;
 pub use info::counts_cluster_keys;
 pub use monitor::monitor_line;

@@ -48,6 +48,34 @@ def test_noloop_hides_only_a_clients_own_writes(connect, index, broadcasts):
 
 
 @pytest.mark.parametrize("index", range(3))
+def test_noloop_hides_writes_on_several_slots(connect, index):
+    client, other, prefix = connect(index), connect(index + 1), f"wide{next(NUMBERS)}:"
+    own, foreign = [f"{prefix}{number}" for number in range(6)], f"{prefix}foreign"
+    client.pipeline(["HELLO", 3], ["CLIENT", "TRACKING", "ON", "NOLOOP", "BCAST", "PREFIX", prefix])
+    script = ["EVAL", "for _, key in ipairs(KEYS) do redis.call('INCR', key) end return 0", len(own), *own]
+    writes = [["MSET", *(word for key in own for word in (key, 1))], script, ["MOVE", own[0], 2]]
+    assert client.pipeline(*writes) == ["OK", 0, 1]
+    # Each shard reports its keys in order, so an invalidation of an own write would come before this one, or make a second.
+    other.call("MSET", foreign, 0, *(word for key in own for word in (key, 0)))
+    invalidated = []
+    while len(invalidated) <= len(own):
+        invalidated += client.reply()[1]
+    assert sorted(invalidated) == [*own, foreign]
+
+
+@pytest.mark.parametrize("index", range(3))
+def test_a_blocked_client_that_loses_its_rights_takes_no_element(connect, index):
+    worker, operator, queue = connect(index), connect(index + 1), new_tag()
+    assert operator.call("ACL", "SETUSER", "worker", "reset", "on", ">pw", "~*", "+@all") == "OK"
+    number = worker.pipeline(["AUTH", "worker", "pw"], ["CLIENT", "ID"])[1]
+    worker.send(["BLPOP", queue, 0])
+    harness.eventually("the block", lambda: " flags=b " in operator.call("CLIENT", "LIST", "ID", number))
+    assert operator.pipeline(["ACL", "SETUSER", "worker", "resetkeys"], ["RPUSH", queue, "job"]) == ["OK", 1]
+    assert worker.reply().text.startswith("NOPERM")
+    assert operator.call("LPOP", queue) == "job"
+
+
+@pytest.mark.parametrize("index", range(3))
 def test_redirect_reaches_a_connection_of_another_node(connect, index):
     reader, listener, writer = (connect(index + offset) for offset in range(3))
     number = listener.pipeline(["CLIENT", "ID"], ["SUBSCRIBE", "__redis__:invalidate"])[0]

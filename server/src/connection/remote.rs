@@ -88,10 +88,9 @@ impl Connection {
     /// A `PUBLISH` behind a request that publishes at the primary goes the same way. Otherwise each would wait for the other's reply.
     fn describe_message(&self) -> (Reach, Traits) {
         match self.with_relay(|relay| relay.publishing) {
-            Some((_, slot)) if self.database.home() == Some(slot) && self.primaries_publish() => (
-                Reach::Slot(slot),
-                Traits { pushes: true, publishes: true, carries_messages: true, ..Traits::default() },
-            ),
+            Some((_, slot)) if self.database.home() == Some(slot) && self.primaries_publish() => {
+                (Reach::Slot(slot), Traits::default().with_message())
+            }
             _ => (Reach::Message, Traits::default()),
         }
     }
@@ -215,6 +214,13 @@ impl Connection {
         work(self.outbox.relay.borrow_mut().get_or_insert_with(new))
     }
 
+    /// See [`ClientMarks::author`].
+    #[inline]
+    fn author(&self) -> Option<u64> {
+        let author = self.session.tracking.as_ref().and_then(TrackingHandle::author);
+        author.filter(|_| self.proxy.routes().is_one_server)
+    }
+
     /// Relays a request. Options also get what its scripts need to know of the client.
     #[inline]
     pub(super) fn relay(
@@ -228,12 +234,7 @@ impl Connection {
         let slot = if let Reach::Slot(slot) = reach { slot } else { self.view.own_slot };
         // The commands of an `EXEC` have their own databases.
         let database = if spec.id == CommandId::Exec { self.database.plain() } else { self.database };
-        let author = self
-            .session
-            .tracking
-            .as_ref()
-            .and_then(TrackingHandle::author)
-            .filter(|_| traits.writes && self.proxy.routes().is_one_server);
+        let author = self.author().filter(|_| traits.writes);
         if author.is_some() || traits.carries_messages {
             options.get_or_insert_default();
         }
@@ -309,6 +310,7 @@ impl Connection {
                 return self.with_write_quorum(&command, Box::pin(execution)).await;
             }
             Plan::Remote(Remote::Batch) => {
+                let caller = Caller { client: self.author().unwrap_or(0), ..caller };
                 return self.with_write_quorum(command, Box::pin(proxy.execute_batch(caller, command))).await;
             }
             Plan::Remote(Remote::AllKeys) => {

@@ -247,7 +247,7 @@ pub(super) async fn serve(handle: &Rc<ShardHandle>, call: Call, stamp: Stamp, or
         Call::OldPipeline(requests) => Response::OldPipeline(execute_batch(handle, requests, stamp).await),
         Call::OldRun(run) => Response::One(execute_run(handle, *run, stamp).await),
         Call::OldSteps { steps, wait_ns } => {
-            let all = execute_steps(handle, handle.id, &steps, wait_ns, origin.is_fenced).await;
+            let all = execute_steps(handle, handle.id, &steps, wait_ns, origin.is_fenced, 0).await;
             Response::OldSteps(all.into_iter().map(|stepped| stepped.delivery).collect())
         }
         Call::OldPop { command, timeout_ms } => {

@@ -253,8 +253,10 @@ pub(super) async fn accept(proxy: Rc<Proxy>, hello: ShardLinkHello, socket: Sock
     let take = |number, body: &[u8]| {
         let out = out.clone();
         let call = postcard::from_bytes(body).ok()?;
-        if matches!(call, Call::Batch(_) | Call::Steps { .. } | Call::Search(_)) {
+        if matches!(call, Call::Batch(_) | Call::Steps { .. } | Call::AuthoredSteps { .. } | Call::Search(_))
+        {
             handle.metrics.relayed_calls.add(1);
+            handle.stay_awake();
         }
         match call {
             _ if is_fenced.is_set() => {}

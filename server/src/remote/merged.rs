@@ -33,10 +33,12 @@ impl Proxy {
         let (handle, caller) = (&self.handle, client.0);
         let traits = (commands.iter().any(|command| may_write(command.spec))
             && self.are_served(&commands)
-            && !client.1.is_tracking())
-        .then(|| {
-            Traits::of(&commands, (caller.user, caller.version), handle.enter_own().core.tables.hasher())
-        });
+            && !client.1.is_tracking()
+            // A merged transaction has the author of its first member.
+            && caller.client == 0)
+            .then(|| {
+                Traits::of(&commands, (caller.user, caller.version), handle.enter_own().core.tables.hasher())
+            });
         let Some(traits) = traits.flatten() else {
             let transaction = Transaction::new(commands, Vec::new(), caller.version);
             return self.coordinate(client, transaction, None, 0).await;

@@ -86,6 +86,12 @@ pub(super) enum Call {
     Publish(Vec<super::publications::Messages>),
     /// A part of a command under `server-scope cluster`. The response is `Scope`.
     Scope(Box<super::scope::Question>),
+    /// As `Steps`, for a client with `NOLOOP`: see [`carousel_relay::ClientMarks::author`].
+    AuthoredSteps {
+        steps: Vec<Step>,
+        wait_ns: u64,
+        author: u64,
+    },
 }
 
 /// Which copies of a slot are counted.

@@ -12,8 +12,7 @@
 //! | `keyspace` | commands on all keys |
 //! | `key_counts` | the other nodes' part of `INFO keyspace` |
 //! | `scope` | operators' commands under `server-scope cluster` |
-//! | `search` | the `FT.*` commands, on the client port too |
-//! | `search_dialect` | the default dialect of queries, and `FT.CONFIG` |
+//! | `search` | the `FT.*` commands that need other nodes, on the client port too |
 //! | `nodes` | commands that every node executes, such as `PUBLISH` |
 //! | `relocation` | moves the keys of a database that changes its mode |
 //! | `replicas` | `WAIT`, `WAITAOF` and a connection's own W |
@@ -76,6 +75,8 @@ use crate::worker::{ShardHandle, Since, ToProxy};
 
 /// The longest pause before a request is sent again.
 const PAUSE_MAX: Duration = Duration::from_nanos(carousel_relay::PAUSE_NS_MAX);
+/// How long the other nodes may take to answer a call that goes to all of them. A node that takes longer is left out.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a shard that has lost a slot may take to say so. One that hangs never does.
 const REROUTE_GRACE_NS: u64 = 300_000_000;
 
@@ -210,7 +211,7 @@ impl Proxy {
             match call {
                 Call::Steps { steps, wait_ns } if steps.iter().all(|step| step.action.is_brief()) => {
                     Ok(Response::Steps(
-                        serve::execute_steps(&here, target.shard, &steps, wait_ns, origin.is_fenced).await,
+                        serve::execute_steps(&here, target.shard, &steps, wait_ns, origin.is_fenced, 0).await,
                     ))
                 }
                 call => here.run_on(target.shard, move |handle| serve::execute(handle, call, origin)).await,

@@ -22,16 +22,14 @@ use futures::FutureExt as _;
 use futures::future::{Either, select};
 use futures::stream::{FuturesUnordered, StreamExt as _};
 
-use super::Proxy;
 use super::message::{Call, Command, Response};
+use super::{ANSWER_TIMEOUT, Proxy};
 use crate::execute::messages::message_of;
 use crate::execute::observe::{Observer, seen};
 use crate::execute::reply_of;
 use crate::execute::session::{detached_session, execute_in_session};
 use crate::worker::ShardHandle;
 
-/// How long the other nodes may take to answer.
-pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often a node with subscribers on its proxy port asks the others for their keyspace events.
 const LISTEN_PAUSE: Duration = Duration::from_secs(1);
 

@@ -18,9 +18,8 @@ use futures::future::{Either, join_all};
 use futures::{FutureExt as _, StreamExt as _};
 use serde::{Deserialize, Serialize};
 
-use super::Proxy;
 use super::message::Call;
-use super::nodes::ANSWER_TIMEOUT;
+use super::{ANSWER_TIMEOUT, Proxy};
 use crate::execute::messages::message_of;
 use crate::plan::is_publish;
 use crate::worker::{Publication, ShardHandle, Since, either};

@@ -15,9 +15,8 @@ use carousel_runtime::current;
 use futures::FutureExt as _;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 
-use super::Proxy;
 use super::message::{Call, Response};
-use super::nodes::ANSWER_TIMEOUT;
+use super::{ANSWER_TIMEOUT, Proxy};
 use crate::worker::{ShardHandle, either};
 
 /// How often a receiver that gets no invalidations is checked for being connected.

@@ -43,7 +43,10 @@ pub(super) async fn execute(handle: Rc<ShardHandle>, call: Call, mut origin: Ori
     let stamp = || Stamp::new(ticket, origin.is_fenced.clone());
     let response = match call {
         Call::Steps { steps, wait_ns } => Response::Steps(
-            Box::pin(execute_steps(&handle, handle.id, &steps, wait_ns, origin.is_fenced)).await,
+            Box::pin(execute_steps(&handle, handle.id, &steps, wait_ns, origin.is_fenced, 0)).await,
+        ),
+        Call::AuthoredSteps { steps, wait_ns, author } => Response::Steps(
+            Box::pin(execute_steps(&handle, handle.id, &steps, wait_ns, origin.is_fenced, author)).await,
         ),
         Call::AwaitOffer { waiter, command } => {
             Response::One(Box::pin(await_offer(&handle, waiter, command, origin)).await)
@@ -127,12 +130,14 @@ pub(crate) fn refusal_of_node(
     })
 }
 
+/// `author` is the client whose writes these are, or 0.
 pub(super) async fn execute_steps(
     handle: &ShardHandle,
     shard: ShardId,
     steps: &[Step],
     wait_ns: u64,
     is_sender_gone: DirtyFlag,
+    author: u64,
 ) -> Vec<Stepped> {
     /// Steps that are executed before the thread's other tasks run.
     const STEPS_AT_ONCE: usize = 256;
@@ -153,9 +158,9 @@ pub(super) async fn execute_steps(
                 .and_then(|()| {
                     let mut shard = handle.enter_for(shard, None)?;
                     let (core, log) = shard.core_and_log();
-                    let executed = core
-                        .transactions()
-                        .execute_step(now, step, &mut context, &|bytes| log.reserve(bytes));
+                    let executed = core.on_behalf_of(author, |core| {
+                        core.transactions().execute_step(now, step, &mut context, &|bytes| log.reserve(bytes))
+                    });
                     shard.end_batch();
                     executed.inspect_err(|_| shard.await_news())
                 });

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use carousel_cluster::config::Feature;
 use carousel_commands::{KeyPlace, Now, awaited_keys, batch_reply_in, is_stream_read, reply_nothing};
+use carousel_protocol::SlotId;
 use carousel_protocol::command_table::CommandId;
 use carousel_protocol::resp::{ReplyWriter, Version};
-use carousel_protocol::{Database, SlotId};
 use carousel_relay::report::Report;
 use carousel_relay::{Options, Reach, Traits, not_served};
 use carousel_runtime::current;
@@ -86,9 +86,11 @@ impl From<Outcome> for Ended {
     }
 }
 
-/// What the steps of a transaction have told beside their answers.
+/// What travels beside the steps of a transaction and their answers.
 #[derive(Default)]
 pub(super) struct Notes {
+    /// See [`carousel_relay::ClientMarks::author`]. It is 0 if there is none.
+    author: u64,
     aborts_exec: bool,
     spent_ns: BTreeMap<SlotId, u64>,
 }
@@ -307,7 +309,8 @@ impl Proxy {
     }
 
     /// Runs a coordinator as a task of its own, so that it ends properly whatever becomes of its client. The time
-    /// that the transaction has `waited_ns` counts towards its timeout, of which a quarter always remains.
+    /// that the transaction has `waited_ns` counts towards its timeout, of which a quarter always remains. The caller's `client` must be
+    /// its [author](carousel_relay::ClientMarks::author) or 0, because an id may stand for another client on another node.
     pub(super) async fn coordinate(
         self: &Rc<Self>,
         client: &(Caller, Observer),
@@ -318,12 +321,9 @@ impl Proxy {
         let (handle, routes, timeout_ns) =
             (&self.handle, self.routes(), self.handle.settings().commit_timeout_ns);
         let time = (handle.now(), timeout_ns.saturating_sub(waited_ns).max(timeout_ns / 4));
-        let state = handle.node.map().state.clone();
-        let mut transaction = transaction.carrying_pieces(state.supports(Feature::Pacing));
-        if state.supports(Feature::SeveralDatabases) {
-            let unsharded = state.databases.homes.keys().filter_map(|number| Database::new(*number));
-            transaction = transaction
-                .with_unsharded(unsharded.map(|database| state.databases.route(database)).collect());
+        let mut transaction = transaction.carrying_pieces(handle.node.map().state.supports(Feature::Pacing));
+        if let Some(unsharded) = &routes.unsharded {
+            transaction = transaction.with_unsharded(unsharded.clone());
         }
         let mut task = match Coordinator::new(transaction, self.new_id(), time, |slot| routes.locate(slot)) {
             Ok(coordinator) => Task { coordinator, is_gone },
@@ -331,7 +331,8 @@ impl Proxy {
         };
         let (this, (caller, observer), (reply, outcome)) = (self.clone(), client.clone(), oneshot::channel());
         handle.start(async move {
-            let (handle, mut tentative, mut notes) = (&this.handle, Tentative::default(), Notes::default());
+            let (handle, mut tentative, mut notes) =
+                (&this.handle, Tentative::default(), Notes { author: caller.client, ..Notes::default() });
             let outcome = loop {
                 match this.drive(&mut task, &mut notes).await {
                     Next::Compute(computation) => {
@@ -419,10 +420,14 @@ impl Proxy {
             }
         }
         let left_ns = until_ns.saturating_sub(self.handle.now().mono_ns);
+        let (wait_ns, author) = (left_ns.saturating_sub(RETURN_NS), notes.author);
         let call = |(target, steps): (_, Vec<Step>)| {
             let slots: Vec<_> = steps.iter().map(|step| step.slot).collect();
-            self.call(target, Call::Steps { steps, wait_ns: left_ns.saturating_sub(RETURN_NS) })
-                .map(|response| (slots, response))
+            let call = match author {
+                0 => Call::Steps { steps, wait_ns },
+                _ => Call::AuthoredSteps { steps, wait_ns, author },
+            };
+            self.call(target, call).map(|response| (slots, response))
         };
         let mut calls: FuturesUnordered<_> = by_target.into_iter().map(&call).collect();
         let mut timer = pin!(self.handle.time_out_after(left_ns));

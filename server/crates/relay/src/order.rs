@@ -60,6 +60,12 @@ impl Traits {
         traits
     }
 
+    /// Adds those of a `PUBLISH` that travels to a primary.
+    #[must_use]
+    pub fn with_message(self) -> Self {
+        Self { pushes: true, publishes: true, carries_messages: true, ..self }
+    }
+
     /// Adds those of a data command.
     #[inline]
     pub fn add(&mut self, spec: &CommandSpec) {

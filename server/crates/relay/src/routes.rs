@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use carousel_cluster::SlotMask;
 use carousel_cluster::config::{ClusterState, Feature};
-use carousel_protocol::{NodeId, ShardId, SlotId};
+use carousel_protocol::{Database, NodeId, ShardId, SlotId};
 use carousel_shard::distributed::Location;
 
 /// A reason for [`not_served`].
@@ -44,6 +44,8 @@ pub struct Routes {
     pub has_old_peers: bool,
     /// All nodes support [`Feature::OneServer`].
     pub is_one_server: bool,
+    /// The unsharded databases in the order of their numbers, if all nodes support [`Feature::SeveralDatabases`].
+    pub unsharded: Option<Vec<Database>>,
     /// The state that they are from, if writes leave receipts.
     pub receipts_by: Option<Arc<ClusterState>>,
 }
@@ -60,6 +62,7 @@ impl Routes {
             reads_across: true,
             has_old_peers: false,
             is_one_server: true,
+            unsharded: Some(Vec::new()),
             receipts_by: None,
         }
     }
@@ -71,11 +74,14 @@ impl Routes {
         unreachable: &BTreeSet<NodeId>,
     ) -> Self {
         let has_receipts = state.members.len() > 1 && state.supports(Feature::Receipts);
+        let unsharded = state.databases.homes.keys().filter_map(|number| Database::new(*number));
+        let unsharded = unsharded.map(|database| state.databases.route(database));
         let mut routes = Self {
             nodes: vec![Err("it has no primary".into())],
             reads_across: state.supports(Feature::ReadsAcross),
             has_old_peers: !state.supports(Feature::Relay),
             is_one_server: state.supports(Feature::OneServer),
+            unsharded: state.supports(Feature::SeveralDatabases).then(|| unsharded.collect()),
             receipts_by: has_receipts.then(|| state.clone()),
             ..Self::alone(shard_count)
         };

@@ -32,14 +32,11 @@ use carousel_shard::distributed::Blob;
 use futures::future::{Either, join_all, select};
 use serde::{Deserialize, Serialize};
 
-use super::Proxy;
 use super::message::{Call, Response};
+use super::{ANSWER_TIMEOUT, Proxy};
 use crate::execute::session::{detached_session, execute_in_session};
 use crate::execute::{each_shard, error_reply, reply_of};
 use crate::worker::ShardHandle;
-
-/// A node that takes longer is left out.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A command that covers the cluster.
 #[derive(Clone, Copy, PartialEq, Eq)]

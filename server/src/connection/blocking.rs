@@ -5,7 +5,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
 
-use carousel_acl::Context;
+use carousel_acl::{Account, Context};
 use carousel_commands::{Now, block_timeout_ms, must_wait, repeat_interval_ms};
 use carousel_node::clients::Unblock;
 use carousel_protocol::command_table::CommandSpec;
@@ -56,6 +56,10 @@ impl<T: Into<Failure>> From<T> for Unserved {
     fn from(failure: T) -> Self {
         Self::Failed(failure.into())
     }
+}
+
+fn forbids(account: &Account, command: &OwnedCommand) -> bool {
+    account.user.check(command.spec, command.argv(), command.database).is_err()
 }
 
 impl Connection {
@@ -184,7 +188,21 @@ impl Connection {
             let result = select(event, timeout).await.factor_first().0;
             if claim.take() { result } else { pending().await }
         };
-        self.block(command, claim.clone(), claimed, input).await?
+        let result = self.block(command, claim.clone(), claimed, input).await??;
+        // The event may have come together with a change of the users. That of a `CO.*` command is its reply.
+        let users = &self.handle.node.acl.table;
+        if users.version() != self.session.login.version
+            && !command.spec.id.is_coordination()
+            && let Some(account) = users.load().numbered(self.session.client.user_serial())
+            && forbids(account, command)
+        {
+            return Err(self.denial(account, command));
+        }
+        Ok(result)
+    }
+
+    fn denial(&self, account: &Account, command: &OwnedCommand) -> Unserved {
+        Failure::error(self.observer.denied(&self.handle, account, seen(command), Context::TopLevel)).into()
     }
 
     /// Blocks the client until `event` completes, which must have taken the claim by then. A change of the users wakes the client,
@@ -225,11 +243,10 @@ impl Connection {
                 }
                 _ if std::mem::replace(&mut checked, users.version()) != checked
                     && let Some(account) = users.load().numbered(client.user_serial())
-                    && account.user.check(command.spec, command.argv(), command.database).is_err()
+                    && forbids(account, command)
                     && claim.take() =>
                 {
-                    let text = self.observer.denied(handle, account, seen(command), Context::TopLevel);
-                    Err(Failure::error(text).into())
+                    Err(self.denial(account, command))
                 }
                 _ => return Poll::Pending,
             })

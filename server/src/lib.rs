@@ -12,6 +12,7 @@ mod moved;
 mod plan;
 pub mod platform;
 mod remote;
+mod search;
 mod shard_start;
 mod shard_thread;
 mod worker;

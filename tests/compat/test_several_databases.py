@@ -85,6 +85,13 @@ def test_a_script_that_stays_in_its_database_may_use_all_keys(connect):
     assert connect(1).pipeline(("EVAL", script, 0), ("GET", "runs")) == [["runs"], "1"]
 
 
+def test_a_refused_flushall_names_what_works(connect):
+    client = connect(0)
+    transaction = client.pipeline(("MULTI",), ("FLUSHALL",), ("SET", "key", 1), ("EXEC",))[-1]
+    for reply in (transaction, client.call("EVAL", "return redis.call('FLUSHALL')", 0)):
+        assert "FLUSHDB" in reply.text and "database unshard" not in reply.text
+
+
 def test_a_command_on_all_keys_refuses_the_whole_request(connect):
     client = connect(0)
     transaction = client.pipeline(*multi(("INCR", "a"), ("SELECT", 1), ("FLUSHDB",)))[-1]

@@ -7,9 +7,9 @@ use carousel_commands::data::exec::database_of;
 use carousel_commands::{DirtyFlag, KeyPlace};
 use carousel_node::clients::session::Session;
 use carousel_node::limits;
-use carousel_protocol::Database;
 use carousel_protocol::command_table::{CommandId, CommandSpec, Place};
 use carousel_protocol::resp::Argv;
+use carousel_protocol::{Database, SlotId};
 use carousel_shard::command::OwnedCommand;
 use carousel_shard::distributed::Check;
 
@@ -74,8 +74,7 @@ impl Multi {
     #[inline]
     pub(super) fn limits<'a>(&self, session: &'a Session) -> Option<Limits<'a>> {
         let account = session.login.limits.as_deref()?;
-        let selected = self.queue.as_ref().and_then(|queue| queue.selected);
-        Some(Limits { account, database: selected.unwrap_or(session.database) })
+        Some(Limits { account, database: self.database(session) })
     }
 
     /// Whether EXEC would write.
@@ -100,6 +99,21 @@ impl Multi {
         }
     }
 
+    /// The database of the next queued command, if no queued `SELECT` fails.
+    pub(super) fn database(&self, session: &Session) -> Database {
+        self.queue.as_ref().and_then(|queue| queue.selected).unwrap_or(session.database)
+    }
+
+    /// Fails `EXEC`, and returns the text of the error, if a command cannot run in a transaction.
+    pub(super) fn admit(&mut self, spec: &CommandSpec, argv: Argv<'_>) -> Result<(), &'static str> {
+        let begins_later = matches!(spec.id, CommandId::BgSave | CommandId::BgRewriteAof);
+        if matches!(spec.place_for(argv), Place::Control) && !begins_later {
+            self.refuse();
+            return Err("ERR Command not allowed inside a transaction");
+        }
+        Ok(())
+    }
+
     /// Queues a command.
     ///
     /// # Errors
@@ -111,11 +125,6 @@ impl Multi {
         argv: Argv<'_>,
     ) -> Result<(), &'static str> {
         let queue = self.queue.as_mut().expect("only an open transaction queues");
-        let begins_later = matches!(spec.id, CommandId::BgSave | CommandId::BgRewriteAof);
-        if matches!(spec.place_for(argv), Place::Control) && !begins_later {
-            queue.is_broken = true;
-            return Err("ERR Command not allowed inside a transaction");
-        }
         let command = OwnedCommand::of(spec, database, argv);
         queue.bytes += command.memory_bytes();
         if queue.bytes > limits::TRANSACTION_BYTES_MAX {
@@ -188,6 +197,11 @@ impl Multi {
     /// Set once a watched key has changed.
     pub(super) fn dirty_flag(&self) -> &DirtyFlag {
         &self.dirty
+    }
+
+    /// The slots of the keys that are watched at their primaries.
+    pub(super) fn remote_slots(&self) -> Vec<SlotId> {
+        self.watches.iter().filter(|_| self.remote.is_some()).map(|(slot, ..)| *slot).collect()
     }
 
     /// As [`Self::unwatch`], for an `EXEC` that is relayed. Returns its conditions, and the watch to end after it.

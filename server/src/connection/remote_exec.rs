@@ -6,7 +6,6 @@
 //! In an unsharded database, messages travel with the transaction, and its primary sends them after the commit.
 
 use std::future::{Future, ready};
-use std::iter::once;
 
 use carousel_commands::data::exec::database_of;
 use carousel_commands::is_flush;
@@ -26,10 +25,12 @@ use super::work::Task;
 use crate::execute::exec::{aborted_because, refusal_at_exec};
 use crate::execute::observe::{Observer, seen};
 use crate::execute::script::Program;
+use crate::execute::search::NOT_UNSHARDED;
 use crate::execute::session::{execute_in_session, login_after};
 use crate::execute::{error_reply, reply_of};
 use crate::plan::{Plan, Remote, is_publish, is_script, route_owned};
 use crate::remote::{Attached, Proxy, RemoteWatch, describe};
+use crate::search::is_query;
 use crate::worker::ShardHandle;
 
 const BETWEEN_KEYS: &str = carousel_shard::sharding_error!(
@@ -37,16 +38,22 @@ const BETWEEN_KEYS: &str = carousel_shard::sharding_error!(
                             keys, and a flush after them"
 );
 
+/// In an unsharded database, no other command needs all slots.
+const FLUSHALL_BEFORE_KEYS: &str =
+    "FLUSHALL must come after the commands on keys. Send it before MULTI, or use FLUSHDB";
+
 const BATCH_IN_EXEC: &str =
     carousel_shard::sharding_error!("ERR CO.EXEC over several slots is not allowed inside a transaction");
 
 const DEBUG_IN_EXEC: &str = "ERR this DEBUG subcommand is not allowed inside a transaction on the proxy port";
 
-const SCRIPTS_OF_TWO_USERS: &str = "its scripts would run as different users. Log in before the first script";
+const TWO_USERS: &str =
+    "its scripts or searches would run as different users. Log in before the first of them";
 
 /// Where a queued command gets its reply.
 pub(super) enum Part {
-    /// In the transaction, which takes the command. A script has its user, unless that may do everything.
+    /// In the transaction, which takes the command. One that [its primary checks](is_checked_at_primary) has its user, unless that
+    /// may do everything.
     OnKeys(Option<OwnedCommand>, Option<String>),
     /// Afterwards.
     Later(OwnedCommand, Plan),
@@ -59,12 +66,22 @@ impl Part {
         matches!(self, Self::OnKeys(..))
     }
 
-    fn user_of_script(&self) -> Option<&Option<String>> {
+    fn checked_user(&self) -> Option<&Option<String>> {
         match self {
-            Self::OnKeys(Some(command), user) if is_script(command.spec) => Some(user),
+            Self::OnKeys(Some(command), user) if is_checked_at_primary(command.spec) => Some(user),
             _ => None,
         }
     }
+}
+
+/// The commands that the transaction has yet to take.
+fn on_keys(parts: &[Part]) -> impl Iterator<Item = &OwnedCommand> {
+    parts.iter().filter_map(|part| if let Part::OnKeys(command, _) = part { command.as_ref() } else { None })
+}
+
+/// Whether the keys that a command uses are known only when it runs.
+fn is_checked_at_primary(spec: &CommandSpec) -> bool {
+    is_script(spec) || is_query(spec)
 }
 
 impl Connection {
@@ -84,18 +101,24 @@ impl Connection {
             return self.reply(|out| out.array(0));
         }
         let mut parts = self.sort_out(commands);
-        let mut users = parts.iter().filter_map(Part::user_of_script);
+        let mut users = parts.iter().filter_map(Part::checked_user);
         if users.next().is_some_and(|first| users.any(|user| user != first)) {
-            return self.fail(&aborted_because(SCRIPTS_OF_TWO_USERS));
+            return self.fail(&aborted_because(TWO_USERS));
         }
-        self.include_messages(&mut parts);
+        // A script that has been flushed meanwhile gets its error when it is to run.
+        let (reach, mut traits) =
+            describe(&self.handle, on_keys(&parts).map(seen), &self.multi.remote_slots())
+                .unwrap_or((Reach::Any, Traits { writes: true, ..Traits::default() }));
+        if matches!(reach, Reach::Slot(_)) && self.include_messages(&mut parts) {
+            traits = traits.with_message();
+        }
         let has_sequel = !parts.iter().all(Part::is_on_keys);
         let needs_session =
             |part: &Part| matches!(part, Part::Later(command, _) if !is_publish(command.spec));
         if parts.iter().any(needs_session) || has_sequel && self.is_monitored() {
-            return later(Task::RemoteExec(parts));
+            return later(Task::RemoteExec(parts, (reach, traits)));
         }
-        let ((reach, traits), options, watch) = self.transaction_of(&mut parts);
+        let (traits, options, watch) = self.transaction_of(&mut parts, traits);
         // Its commands may have come with earlier batches.
         self.batch.request_bytes =
             self.batch.request_bytes.max(options.queued.iter().map(OwnedCommand::len_bytes).sum());
@@ -116,6 +139,7 @@ impl Connection {
         &mut self,
         exec: &OwnedCommand,
         mut parts: Vec<Part>,
+        (reach, traits): (Reach, Traits),
         input: &mut Input,
     ) -> Vec<u8> {
         let (first, last) =
@@ -123,13 +147,16 @@ impl Connection {
         for (index, part) in parts.iter_mut().enumerate().take(last.unwrap_or(0)) {
             if let Part::Later(command, Plan::Remote(Remote::AllKeys)) = part {
                 if Some(index) > first || is_flush(command.spec) {
-                    return error_reply(&aborted_because(BETWEEN_KEYS));
+                    let is_unsharded = command.database.home().is_some();
+                    let text = if is_unsharded { FLUSHALL_BEFORE_KEYS } else { BETWEEN_KEYS };
+                    return error_reply(&aborted_because(text));
                 }
                 self.execute_part(part).await;
             }
         }
-        let (described, options, watch) = self.transaction_of(&mut parts);
-        let id = self.relay(described, (exec.spec, exec.argv()), Some(Options { is_part: true, ..options }));
+        let (traits, options, watch) = self.transaction_of(&mut parts, traits);
+        let id =
+            self.relay((reach, traits), (exec.spec, exec.argv()), Some(Options { is_part: true, ..options }));
         let (reply, _) = self.relayed_reply(id, input).await;
         watch.into_iter().for_each(RemoteWatch::end);
         for part in parts.iter_mut().filter(|_| elements(&reply).is_some()) {
@@ -144,10 +171,10 @@ impl Connection {
         }
     }
 
-    /// Makes the messages part of the transaction, if that stays in one unsharded database.
-    fn include_messages(&self, parts: &mut [Part]) {
+    /// Makes the messages part of a transaction on one slot, if that is in one unsharded database. Returns whether it has.
+    fn include_messages(&self, parts: &mut [Part]) -> bool {
         let is_message = |part: &Part| matches!(part, Part::Later(_, Plan::Remote(Remote::Publish)));
-        let Some(last) = parts.iter().rposition(is_message) else { return };
+        let Some(last) = parts.iter().rposition(is_message) else { return false };
         // These run after the commit, and a message must not overtake them.
         let comes_first = |part: &Part| match part {
             Part::Later(command, _) => {
@@ -158,46 +185,38 @@ impl Connection {
             }
             _ => false,
         };
-        let on_keys = parts
-            .iter()
-            .filter_map(|part| if let Part::OnKeys(command, _) = part { command.as_ref() } else { None });
         let watched = self.multi.watches().iter().map(|(_, database, _)| *database);
-        let mut databases = on_keys.clone().map(|command| command.database).chain(watched);
-        // A `MOVE` or a script can name another database.
-        let may_leave = || {
-            on_keys.clone().any(|command| {
-                !matches!(describe(&self.handle, once(seen(command)), &[]), Ok((Reach::Slot(_), _)))
-            })
-        };
-        let Some(database) = databases.next().filter(|first| first.home().is_some()) else { return };
-        if databases.any(|other| other != database)
+        let databases = || on_keys(parts).map(|command| command.database).chain(watched.clone());
+        let Some(database) = databases().next().filter(|first| first.home().is_some()) else { return false };
+        if databases().any(|other| other != database)
             || parts[..last].iter().any(comes_first)
             || !self.primaries_publish()
-            || may_leave()
         {
-            return;
+            return false;
         }
         for part in parts {
             if let Part::Later(message, Plan::Remote(Remote::Publish)) = part {
                 *part = Part::OnKeys(Some(OwnedCommand::of(message.spec, database, message.argv())), None);
             }
         }
+        true
     }
 
     /// Takes the commands on keys, and the client's watch.
-    fn transaction_of(&mut self, parts: &mut [Part]) -> ((Reach, Traits), Options, Option<RemoteWatch>) {
-        let user = parts.iter().find_map(Part::user_of_script).cloned().flatten();
+    fn transaction_of(
+        &mut self,
+        parts: &mut [Part],
+        traits: Traits,
+    ) -> (Traits, Options, Option<RemoteWatch>) {
+        let user = parts.iter().find_map(Part::checked_user).cloned().flatten();
         let queued: Vec<_> = parts
             .iter_mut()
             .filter_map(|part| if let Part::OnKeys(command, _) = part { command.take() } else { None })
             .collect();
         queued.iter().for_each(|command| self.observer.track(&self.handle, seen(command)));
         let (watched, watch) = self.multi.hand_over_watch();
-        // A script that has been flushed meanwhile gets its error when it is to run.
-        let (reach, traits) = describe(&self.handle, queued.iter().map(seen), &watched)
-            .unwrap_or((Reach::Any, Traits { writes: true, ..Traits::default() }));
         (
-            (reach, Traits { queued: queued.len() as u32, ..traits }),
+            Traits { queued: queued.len() as u32, ..traits },
             Options { queued, watched, user, ..Options::default() },
             watch,
         )
@@ -232,8 +251,11 @@ impl Connection {
                 {
                     reply = error_reply(&text)
                 }
-                Plan::Remote(Remote::Slot(_) | Remote::Atomic | Remote::Blocking) => {
-                    let limits = self.session.login.limits.as_ref().filter(|_| is_script(spec));
+                Plan::Remote(Remote::Search) if database.home().is_none() => {
+                    reply = error_reply(NOT_UNSHARDED)
+                }
+                Plan::Remote(Remote::Slot(_) | Remote::Atomic | Remote::Blocking | Remote::Search) => {
+                    let limits = self.session.login.limits.as_ref().filter(|_| is_checked_at_primary(spec));
                     return Part::OnKeys(Some(command), limits.map(|account| account.name.clone()));
                 }
                 // These change nothing. `SCRIPT EXISTS` must not see the scripts that later commands add to the cache here.

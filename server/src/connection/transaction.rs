@@ -15,6 +15,7 @@ use crate::execute::exec::{Exec, NotNow, refusal_of_exec};
 use crate::execute::{error_reply, key_slots, reply_of};
 use crate::plan::{CROSS_SLOT, may_write};
 use crate::remote::RemoteWatch;
+use crate::search::may_query_in_transaction;
 use crate::worker::ShardGuard;
 
 const ABORTED: &str = "EXECABORT Transaction discarded because of previous errors.";
@@ -35,6 +36,11 @@ impl Connection {
             self.handle
                 .make_room(now, slots)
                 .map_err(|refusal| Refusal::Answer(refusal.into_text().into()))?;
+        }
+        if !(self.session.is_proxy()
+            && may_query_in_transaction(&self.handle, spec, self.multi.database(&self.session)))
+        {
+            self.multi.admit(spec, argv).map_err(|text| Refusal::Answer(text.into()))?;
         }
         self.multi.push(spec, self.session.database, argv).map_err(|text| Refusal::Answer(text.into()))?;
         self.session.client.set_queued(self.multi.queued());

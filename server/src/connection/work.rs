@@ -9,6 +9,7 @@ use carousel_node::clients::Activity;
 use carousel_node::clients::pubsub::forwarded_by_thread;
 use carousel_protocol::command_table::CommandId;
 use carousel_protocol::{ShardId, SlotId};
+use carousel_relay::{Reach, Traits};
 use carousel_shard::Refusal;
 use carousel_shard::command::{OwnedCommand, Scope};
 use futures::future::LocalBoxFuture;
@@ -55,7 +56,7 @@ pub(super) enum Task {
     Control(ControlRequest),
     Replicas(ReplicasWanted),
     Remote(Remote),
-    RemoteExec(Vec<Part>),
+    RemoteExec(Vec<Part>, (Reach, Traits)),
 }
 
 impl Task {
@@ -72,7 +73,7 @@ impl Task {
                 | Control(_)
                 | Replicas(_)
                 | Self::Remote(_)
-                | RemoteExec(_)
+                | RemoteExec(..)
         )
     }
 }
@@ -101,7 +102,7 @@ impl Connection {
         }
         let writes = may_write(command.spec)
             || matches!(&task, Task::Exec(exec) if exec.commands().any(|one| may_write(one.spec)));
-        if self.session.is_proxy() && (writes || matches!(task, Task::RemoteExec(_))) {
+        if self.session.is_proxy() && (writes || matches!(task, Task::RemoteExec(..))) {
             // Only a blocking command is sure to stay with its keys.
             match task {
                 Task::Block(..) => {
@@ -208,8 +209,8 @@ impl Connection {
             Task::Replicas(wanted) => (alone(self.wait_for_replicas(command, wanted, input).await?), 0),
             Task::Report => timed(alone(self.execute_apart(command, Plan::Report).await)),
             Task::Remote(remote) => timed(alone(self.execute_apart(command, Plan::Remote(remote)).await)),
-            Task::RemoteExec(queued) => {
-                timed(alone(Box::pin(self.exec_in_parts(command, queued, input)).await))
+            Task::RemoteExec(queued, described) => {
+                timed(alone(Box::pin(self.exec_in_parts(command, queued, described, input)).await))
             }
         };
         *spent_ns += ns;

@@ -30,6 +30,7 @@ use super::session::{detached_session, execute_in_session};
 use super::transaction::Transaction;
 use super::{Executed, Failure, caller, copy, each_shard, error_reply, migrate, script, view};
 use crate::plan::{CROSS_SLOT, Plan, Target, View, is_publish, is_script, is_write, may_write, route_owned};
+use crate::search::is_query;
 use crate::worker::{ShardGuard, ShardHandle, Waits};
 
 const EXEC_REPLIES_TOO_LONG: &str =
@@ -331,6 +332,7 @@ pub(super) async fn run_steps(
                 }
             }
             _ if session.is_none() && is_publish(spec) => context.publish(command.clone(), false, out),
+            _ if is_query(spec) => out.extend(Box::pin(context.query(command.clone(), false)).await),
             _ if let Keyspace::Copied(copies) = &mut context.keyspace => {
                 copies.workspace.execute(&command, context.caller.version, out)
             }

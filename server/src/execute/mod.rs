@@ -9,6 +9,7 @@
 //! | [`copies`] | the keys of a transaction across nodes |
 //! | [`blocking`] | commands that wait for a key |
 //! | [`messages`] | what relayed transactions and scripts publish |
+//! | [`search`] | the queries of transactions and scripts |
 //! | [`session`] | commands without keys |
 //! | [`observe`] | statistics, the slow log, `MONITOR`, tracking and the ACL log |
 
@@ -29,6 +30,7 @@ pub(crate) mod migrate;
 mod migrate_target;
 pub(crate) mod observe;
 pub(crate) mod script;
+pub(crate) mod search;
 pub(crate) mod session;
 mod transaction;
 

@@ -38,8 +38,6 @@ mod relocation;
 mod replicas;
 mod scope;
 mod search;
-mod search_dialect;
-mod search_queries;
 mod serve;
 mod tracking;
 mod transaction;

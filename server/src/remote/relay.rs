@@ -20,7 +20,7 @@ use carousel_runtime::current;
 use carousel_script::Mentions;
 use carousel_shard::Request;
 use carousel_shard::command::{Caller, OwnedCommand};
-use carousel_shard::distributed::{Blob, Check};
+use carousel_shard::distributed::Blob;
 use futures::future::{Either, LocalBoxFuture, OptionFuture};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
@@ -38,17 +38,16 @@ use crate::execute::{error_reply, key_slots, script};
 use crate::plan::{is_publish, is_script, reads_unnamed_keys};
 use crate::worker::{ShardHandle, Since};
 
-/// What a request uses, and how it is ordered. `commands` are data commands, scripts, and messages for the primary of an unsharded
-/// database.
+/// What a request uses, and how it is ordered. `commands` are data commands, queries and scripts. `watched` has the slots of watched keys.
 ///
 /// # Errors
 /// The text of the error reply to a script that cannot run.
 pub(crate) fn describe<'a>(
     handle: &ShardHandle,
     commands: impl Iterator<Item = Seen<'a>>,
-    watched: &[Check],
+    watched: &[SlotId],
 ) -> Result<(Reach, Traits), Cow<'static, str>> {
-    let (mut slots, mut traits) = (Vec::from_iter(watched.iter().map(Check::slot)), Traits::default());
+    let (mut slots, mut traits) = (watched.to_vec(), Traits::default());
     let (mut names_all_keys, mut has_script) = (true, false);
     for (spec, argv, database) in commands {
         let before = slots.len();
@@ -59,14 +58,11 @@ pub(crate) fn describe<'a>(
         names_all_keys &= database.home().is_some() || !reads_unnamed_keys(spec, argv);
         names_all_keys &= !crosses_databases(handle, (spec, argv, database));
         traits.add(spec);
-        if is_publish(spec) {
-            traits = Traits { pushes: true, publishes: true, carries_messages: true, ..traits };
-        }
         if is_script(spec) {
             let program = Program::find(handle, spec, argv)?;
             (has_script, names_all_keys) = (true, names_all_keys && slots.len() > before);
             traits.needs_sources |= matches!(spec.id, CommandId::EvalSha | CommandId::EvalShaRo);
-            let Mentions { pushes, publishes, other_keys, late_database } = program.mentions(argv);
+            let Mentions { pushes, publishes, other_keys, late_database, .. } = program.mentions(argv);
             // At its primary, a script could not start again once it has written.
             let may_be_too_late = late_database && !program.is_read_only && database.home().is_some();
             names_all_keys &= !(may_be_too_late && admit_several(handle).is_ok());

@@ -3,7 +3,6 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use carousel_acl::{Context, Denial};
 use carousel_admin::control_request::ControlRequest;
 use carousel_cluster::SlotMask;
 use carousel_cluster::config::IndexChange;
@@ -11,8 +10,8 @@ use carousel_protocol::command_table::{CommandId, Flags};
 use carousel_protocol::key_slot;
 use carousel_protocol::resp::ReplyWriter;
 
-use carousel_search::limits::{QUERY_STEP_NS, TIMEOUT_MS_DEFAULT};
-use carousel_search::{Definition, Error, Pace, Part, Request, Task, change_of};
+use carousel_search::limits::TIMEOUT_MS_DEFAULT;
+use carousel_search::{Definition, Error, Part, Task, change_of};
 use carousel_shard::Refusal;
 use carousel_shard::command::{Caller, OwnedCommand};
 use futures::future::join_all;
@@ -21,6 +20,7 @@ use super::message::{Call, Response, Search};
 use super::serve::refusal_of_node;
 use super::{Proxy, given_up};
 use crate::execute::reply_of;
+use crate::search::{Asked, Reader, Source, deadline_ns, execute_task, is_query, writer};
 use crate::worker::{SearchHost, ShardHandle, waits_on};
 
 /// The keys that `FT.DROPINDEX ... DD` deletes at once.
@@ -30,10 +30,7 @@ impl Proxy {
     /// Executes a command of the group `search`.
     pub(crate) async fn execute_search(self: &Rc<Self>, caller: Caller, command: &OwnedCommand) -> Vec<u8> {
         let mut reply = Vec::new();
-        // Each row repeats the names of its columns, which the limit on rows does not count.
-        let bytes_max =
-            self.handle.settings().output_bytes_max.min(2 * self.handle.node.settings().working_bytes());
-        let mut out = ReplyWriter::new(&mut reply, caller.version).up_to(bytes_max);
+        let mut out = writer(&self.handle, &mut reply, caller.version);
         match Box::pin(self.answer_search(caller, command, &mut out)).await {
             Ok(()) => reply,
             Err(error) => reply_of(caller.version, |out| out.error(&error.into_text())),
@@ -64,82 +61,40 @@ impl Proxy {
         command: &OwnedCommand,
         out: &mut ReplyWriter<'_>,
     ) -> Result<(), Error> {
-        let with_dialect = self.with_default_dialect(command);
-        let command = with_dialect.as_ref().unwrap_or(command);
-        let (catalog, id) = (self.handle.node.search.catalog.load(), command.spec.id);
-        let (arguments, database): (Vec<_>, _) =
-            (command.argv().iter().skip(1).collect(), command.database.plain());
-        if id == CommandId::FtCursor
-            && !command.spec.subcommand(arguments[0]).is_some_and(|sub| sub.arity.fits(1 + arguments.len()))
-        {
-            return Err(Error::Refused("ERR syntax error. Use FT.CURSOR READ|DEL index cursor".into()));
+        let (reader, id) =
+            (Reader { handle: &self.handle, source: Source::Primaries(self) }, command.spec.id);
+        if is_query(command.spec) || id == CommandId::FtCursor {
+            return reader.read(caller, command, out).await;
+        }
+        let arguments: Vec<_> = command.argv().iter().skip(1).collect();
+        if id == CommandId::FtConfig {
+            return reader.configure_search(&arguments, out).await;
         }
         if command.spec.flags.contains(Flags::DENYOOM) {
             let made = self.handle.make_room(self.handle.now(), [self.handle.first_slot()]);
             made.map_err(|refusal| Error::Refused(refusal.into_text().into()))?;
         }
-        match id {
-            CommandId::FtList => {
-                let all = catalog.definitions().iter().filter(|one| one.database == database);
-                out.array(all.clone().count());
-                all.for_each(|one| out.bulk(one.name.as_bytes()));
-            }
-            CommandId::FtConfig => return self.configure_search(&arguments, out).await,
-            CommandId::FtInfo
-            | CommandId::FtTagVals
-            | CommandId::FtHybrid
-            | CommandId::FtSearch
-            | CommandId::FtAggregate
-            | CommandId::FtCursor => {
-                let definition = catalog.find(database, arguments[usize::from(id == CommandId::FtCursor)])?;
-                self.check_prefixes(caller, command, definition, false)?;
-                return self.read_index(definition, (command, &arguments), out).await;
-            }
-            _ => {
-                let (change, definition) = change_of(&catalog, (id, database), &arguments)?;
-                self.check_prefixes(caller, command, &definition, false)?;
-                if let (CommandId::FtAliasUpdate, Ok(former)) = (id, catalog.find(database, arguments[0])) {
-                    self.check_prefixes(caller, command, former, false)?;
-                }
-                if id == CommandId::FtDropIndex && arguments.get(1).is_some_and(|word| !word.is_empty()) {
-                    self.check_prefixes(caller, command, &definition, true)?;
-                    Box::pin(self.delete_documents(command, &definition)).await?;
-                }
-                self.change_indexes(change).await?;
-                if id == CommandId::FtCreate && !self.routes().has_old_peers {
-                    // Each shard begins the index before the reply, so that later writes are no part of its first scan. The index exists in
-                    // any case: a shard that does not hear this begins at its next tick, and skips nothing.
-                    let timeout_ms = if definition.skips_scan || self.routes().are_complete {
-                        TIMEOUT_MS_DEFAULT
-                    } else {
-                        0
-                    };
-                    let asked = (&*definition, command, self.deadline_ns(timeout_ms));
-                    let _ = Box::pin(self.ask_indexes(asked, Task::SkipScan)).await;
-                }
-                out.ok();
-            }
+        let (catalog, database) = (self.handle.node.search.catalog.load(), command.database.plain());
+        let (change, definition) = change_of(&catalog, (id, database), &arguments)?;
+        reader.check_prefixes(caller, command, &definition, false)?;
+        if let (CommandId::FtAliasUpdate, Ok(former)) = (id, catalog.find(database, arguments[0])) {
+            reader.check_prefixes(caller, command, former, false)?;
         }
+        if id == CommandId::FtDropIndex && arguments.get(1).is_some_and(|word| !word.is_empty()) {
+            reader.check_prefixes(caller, command, &definition, true)?;
+            Box::pin(self.delete_documents(command, &definition)).await?;
+        }
+        self.change_indexes(change).await?;
+        if id == CommandId::FtCreate && !self.routes().has_old_peers {
+            // Each shard begins the index before the reply, so that later writes are no part of its first scan. The index exists in
+            // any case: a shard that does not hear this begins at its next tick, and skips nothing.
+            let timeout_ms =
+                if definition.skips_scan || self.routes().are_complete { TIMEOUT_MS_DEFAULT } else { 0 };
+            let asked = (&definition, command, deadline_ns(&self.handle, timeout_ms));
+            let _ = Box::pin(self.ask_indexes(asked, Task::SkipScan)).await;
+        }
+        out.ok();
         Ok(())
-    }
-
-    /// An index shows every key with its prefixes, so the user must have them all.
-    fn check_prefixes(
-        &self,
-        caller: Caller,
-        command: &OwnedCommand,
-        index: &Definition,
-        writes: bool,
-    ) -> Result<(), Error> {
-        let node = &self.handle.node;
-        let Some(account) = node.limits_of(caller.user) else { return Ok(()) };
-        if account.user.has_prefixes(command.spec, command.argv(), command.database, &index.prefixes, writes)
-        {
-            return Ok(());
-        }
-        let denial = Denial::Key(&index.prefixes[0]);
-        node.log_denial(&account, denial, Context::TopLevel, caller.client, self.handle.now());
-        Err(Error::Refused("NOPERM No permissions to access all keys with the prefixes of the index".into()))
     }
 
     async fn change_indexes(&self, change: IndexChange) -> Result<(), Error> {
@@ -147,19 +102,15 @@ impl Proxy {
         answer.unwrap_or(Err("ERR the node is shutting down".into())).map(drop).map_err(Error::Refused)
     }
 
-    pub(super) fn deadline_ns(&self, timeout_ms: u64) -> u64 {
-        self.handle.now().mono_ns + timeout_ms * 1_000_000
-    }
-
     /// Deletes the keys that an index has. One that is written meanwhile may stay.
     async fn delete_documents(
         self: &Rc<Self>,
         command: &OwnedCommand,
-        index: &Definition,
+        index: &Arc<Definition>,
     ) -> Result<(), Error> {
         loop {
             let parts = self
-                .ask_indexes((index, command, self.deadline_ns(TIMEOUT_MS_DEFAULT)), Task::ListKeys)
+                .ask_indexes((index, command, deadline_ns(&self.handle, TIMEOUT_MS_DEFAULT)), Task::ListKeys)
                 .await?;
             let unlink = |key: &&[u8]| OwnedCommand::command(command.database, &[b"UNLINK", key]);
             for keys in parts.iter().flat_map(Part::keys).collect::<Vec<_>>().chunks(DELETIONS_AT_ONCE) {
@@ -180,9 +131,9 @@ impl Proxy {
     }
 
     /// The answers of the primaries, which together cover each slot of the command's database once.
-    pub(super) async fn ask_indexes(
+    pub(crate) async fn ask_indexes(
         &self,
-        (index, command, until_ns): (&Definition, &OwnedCommand, u64),
+        (index, command, until_ns): Asked<'_>,
         task: Task,
     ) -> Result<Vec<Part>, Error> {
         let mut open = command.database.home().map_or_else(SlotMask::all, |home| SlotMask::from_iter([home]));
@@ -238,12 +189,7 @@ pub(super) async fn serve(handle: &Rc<ShardHandle>, search: Search) -> Response 
     let execute = async {
         let index =
             catalog.definitions().iter().find(|one| one.fingerprint == fingerprint).ok_or(Error::Retry)?;
-        let arguments: Vec<_> = command.argv().iter().skip(2).collect();
-        let request =
-            task.has_request().then(|| Request::parse(index, command.spec.id, &arguments)).transpose()?;
-        let pace = Pace::new(&host, QUERY_STEP_NS).with_result_bytes(handle.node.settings().working_bytes());
-        let (part, served) =
-            handle.indexes().execute((fingerprint, &slots), (task, request.as_ref()), &host, &pace).await?;
+        let (part, served) = execute_task(handle, &host, (index, &command), &slots, task).await?;
         let waits = host.waits.take();
         if handle.released(&waits_on(handle.id, waits)).await.is_ok() {
             Ok((Box::new(part), served))

@@ -49,20 +49,39 @@ pub(super) struct Indexing {
 pub(crate) struct SearchHost<'a> {
     handle: &'a ShardHandle,
     until_ns: u64,
+    /// Set if the work is part of a transaction.
+    held: Option<HeldSlot>,
     /// What the reply waits for.
     pub(crate) waits: RefCell<Vec<CommitWait>>,
     /// Why a slot was not admitted.
     pub(crate) refusal: RefCell<Option<Refusal>>,
 }
 
+/// The slot that a query's transaction has to itself. The transaction has admitted it, and makes the reply wait for its commit.
+#[derive(Clone, Copy)]
+pub(crate) struct HeldSlot {
+    pub(crate) slot: SlotId,
+    /// The Unix time of the transaction, so that no key expires between two of its commands.
+    pub(crate) now_ms: u64,
+    pub(crate) is_in_script: bool,
+}
+
 impl<'a> SearchHost<'a> {
     pub(crate) fn new(handle: &'a ShardHandle, until_ns: u64) -> Self {
-        Self { handle, until_ns, waits: RefCell::default(), refusal: RefCell::default() }
+        Self { handle, until_ns, held: None, waits: RefCell::default(), refusal: RefCell::default() }
+    }
+
+    /// Such work never pauses by itself: like any other command of a transaction, it keeps the thread.
+    pub(crate) fn in_transaction(handle: &'a ShardHandle, until_ns: u64, held: HeldSlot) -> Self {
+        Self { held: Some(held), ..Self::new(handle, until_ns) }
     }
 }
 
 impl Scheduler for SearchHost<'_> {
     fn pause(&self) -> Pending<'_> {
+        if self.held.is_some() {
+            return Box::pin(async {});
+        }
         self.handle.release_mutex();
         Box::pin(async {
             current::yield_now().await;
@@ -81,14 +100,18 @@ impl Scheduler for SearchHost<'_> {
 
 impl Host for SearchHost<'_> {
     fn now_ms(&self) -> u64 {
-        self.handle.now().unix_ms
+        self.held.map_or_else(|| self.handle.now().unix_ms, |held| held.now_ms)
+    }
+
+    fn is_in_transaction(&self) -> bool {
+        self.held.is_some()
     }
 
     fn read(&self, slot: SlotId, database: Database, read: &mut dyn FnMut(&Table, &KeyHasher)) -> bool {
         let shard = self.handle.enter_own();
         let core = &shard.core;
         // A locked slot may hold half of a transaction, or have lent its tables.
-        let is_free = core.serve(slot) != Serve::Locked;
+        let is_free = core.serve(slot) != Serve::Locked || self.held.is_some_and(|held| held.slot == slot);
         is_free.then(|| read(core.tables.table(slot, database), core.tables.hasher())).is_some()
     }
 
@@ -117,6 +140,9 @@ impl Host for SearchHost<'_> {
     }
 
     fn admit(&self, slots: &SlotMask) -> SlotMask {
+        if let Some(held) = self.held {
+            return slots.intersection(&SlotMask::from_iter([held.slot]));
+        }
         let now = self.handle.now();
         let (served, refusal) =
             self.handle.enter_own().core.admit_search(now, slots, &mut self.waits.borrow_mut());

@@ -70,7 +70,7 @@ pub(crate) use self::dozing::control_sender;
 pub(crate) use self::gathering::{Habit, Placement};
 use self::guard::BusyShards;
 pub(crate) use self::guard::{KeptShard, LogSpace, ShardGuard};
-pub(crate) use self::indexing::SearchHost;
+pub(crate) use self::indexing::{HeldSlot, SearchHost};
 use self::iteration_end::IterationEnd;
 pub(crate) use self::lanes::acceptor;
 pub(crate) use self::mailbox::run;

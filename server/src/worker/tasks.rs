@@ -1,4 +1,4 @@
-//! Starting tasks on this or another shard's thread, and freezing the shard while a busy script is suspended.
+//! Starting tasks on this or another shard's thread, and freezing the shard while a transaction is suspended.
 
 use std::future::poll_fn;
 use std::rc::Rc;
@@ -34,6 +34,23 @@ impl From<oneshot::Canceled> for Stopped {
 pub(crate) struct Frozen {
     handle: Rc<ShardHandle>,
     shards: [ShardId; 2],
+}
+
+impl Frozen {
+    /// Ends the freeze. Completes once the tasks that it has held up on the frozen shard's thread have run.
+    pub(crate) fn thaw(self) -> impl Future<Output = ()> {
+        let (handle, [shard, _]) = (self.handle.clone(), self.shards);
+        drop(self);
+        let (done, has_run) = oneshot::channel();
+        let after_tasks = |_: &Rc<ShardHandle>| {
+            current::spawn(async {
+                current::yield_now().await;
+                let _ = done.send(());
+            })
+        };
+        handle.mailboxes[shard.index()].send(Message::Work(Box::new(after_tasks)));
+        has_run.map(drop)
+    }
 }
 
 impl Drop for Frozen {

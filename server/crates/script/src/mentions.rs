@@ -15,6 +15,8 @@ pub struct Mentions {
     pub other_keys: bool,
     /// `SELECT`, `MOVE` or `COPY ... DB`, where another command may have run before.
     pub late_database: bool,
+    /// An `FT.*` command.
+    pub searches: bool,
 }
 
 impl Mentions {
@@ -23,7 +25,9 @@ impl Mentions {
         let is_read = source.len() <= SOURCE_BYTES_READ;
         let tokens = if is_read { tokens(source) } else { Vec::new() };
         let other_keys = !is_read || !uses_only_declared_keys(&tokens);
-        Self { other_keys, late_database: names_database_late(&tokens), ..Self::default() }.with(source)
+        let searches = tokens.windows(3).any(|three| matches!(three, [b"'" | b"\"", b"FT" | b"ft", b"."]));
+        Self { other_keys, late_database: names_database_late(&tokens), searches, ..Self::default() }
+            .with(source)
     }
 
     /// Adds the commands that a text names, in any case.

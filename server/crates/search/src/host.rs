@@ -14,6 +14,11 @@ pub trait Host {
         false
     }
 
+    /// Whether the work is part of a transaction. It may then read that transaction's slot, which other queries may be waiting for.
+    fn is_in_transaction(&self) -> bool {
+        false
+    }
+
     /// Unix time.
     fn now_ms(&self) -> u64;
 

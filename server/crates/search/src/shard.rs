@@ -11,7 +11,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use carousel_cluster::SlotMask;
-use tokio::sync::{RwLock, RwLockWriteGuard};
+use tokio::sync::{OwnedRwLockWriteGuard, RwLock};
 
 use crate::catalog::Catalog;
 use crate::definition::Definition;
@@ -23,7 +23,7 @@ use crate::limits::KEYS_LISTED_MAX;
 use crate::pace::Pace;
 use crate::part::{Figures, Part, Row, Task};
 use crate::request::Request;
-use crate::shard::overlay::{Access, Overlay};
+use crate::shard::overlay::{Access, Overlay, Reader};
 
 /// How long background work keeps an index's lock: at least, and at most when it matches the time of queries.
 const TURN_NS_MIN: u64 = 200_000;
@@ -49,9 +49,9 @@ pub struct Indexes {
 
 struct Entry {
     definition: Arc<Definition>,
-    index: RwLock<Index>,
-    /// When each query that is reading it has begun to.
-    readers: RefCell<Vec<u64>>,
+    index: Arc<RwLock<Index>>,
+    /// The queries that are reading it.
+    readers: RefCell<Vec<Reader>>,
     overlay: RefCell<Option<Rc<Overlay>>>,
     /// It has just been created or altered, and its first scan is under way.
     is_new: Cell<bool>,
@@ -261,7 +261,13 @@ impl Indexes {
             return Ok((Part::default(), served));
         }
         entry.begin_held_scan(u64::MAX);
-        let access = entry.access(host, pace, u64::MAX).await.ok_or(Error::Late)?;
+        let access = if host.is_in_transaction() {
+            self.collect(host);
+            entry.access_in_transaction(host, pace).await
+        } else {
+            entry.access(host, pace, u64::MAX).await
+        };
+        let access = access.ok_or(Error::Late)?;
         if entry.is_dropped.get() {
             return Err(Error::Retry);
         }
@@ -281,7 +287,7 @@ impl Indexes {
 
     async fn execute_alone(
         &self,
-        (entry, mut index): (&Entry, RwLockWriteGuard<'_, Index>),
+        (entry, mut index): (&Entry, OwnedRwLockWriteGuard<Index>),
         slots: &SlotMask,
         task: (Task, Option<&Request>),
         host: &dyn Host,
@@ -300,7 +306,7 @@ impl Indexes {
             served = self.still_served(&served, locked, &entry.changes, host);
         }
         let scope = index.focus(&served, pace).await?;
-        let main = entry.reading(index.downgrade(), host);
+        let main = entry.reading(index.downgrade().into(), host);
         Ok((
             self.read((&main.index, scope.as_ref(), &entry.changes), &served, task, host, pace).await?,
             served,
@@ -418,7 +424,7 @@ impl Entry {
         Self {
             held_scan,
             definition: definition.clone(),
-            index: RwLock::new(Index::new(definition.clone())),
+            index: Arc::new(RwLock::new(Index::new(definition.clone()))),
             readers: RefCell::default(),
             overlay: RefCell::default(),
             is_new: Cell::new(!slots.is_empty()),

@@ -31,9 +31,10 @@ use crate::execute::footprint::SlotSet;
 use crate::execute::session::execute_in_session;
 use crate::execute::{CANNOT_SAVE, copy, error_reply, key_slots, view};
 use crate::plan::{
-    Limits, Plan, Rejection, Target, View, first_slot, is_permitted, is_publish, is_write, plan,
+    Limits, Plan, Rejection, Remote, Target, View, first_slot, is_permitted, is_publish, is_write, plan,
     reads_unnamed_keys, uses_all_slots,
 };
+use crate::search::may_query_in_transaction;
 use crate::worker::ShardHandle;
 
 /// A script that ends sooner cannot be killed or listed, which saves it the node's registry.
@@ -56,6 +57,8 @@ const UNDECLARED: &str = carousel_shard::sharding_error!(
     "ERR On the proxy port a script that has written or published can use only the slot of its \
                           declared keys. Pass all its keys in KEYS"
 );
+const FLUSHALL_IN_SCRIPT: &str =
+    "ERR A script cannot run FLUSHALL in an unsharded database. Use FLUSHDB, or send it outside the script";
 const KILLED: &str = "ERR Script killed by user with SCRIPT KILL...";
 const ALL_KEYS_ON_PROXY: &str =
     carousel_shard::sharding_error!("ERR On the proxy port a script cannot run this command on all keys");
@@ -153,7 +156,9 @@ impl Host<'_> {
             Plan::Reject(Rejection::Arity | Rejection::Subcommand) => {
                 return Err("ERR Wrong number of args calling Redis command from script".into());
             }
-            _ if spec.flags_for(argv).contains(Flags::NOSCRIPT) || self.context.is_stopped() => {
+            _ if spec.flags_for(argv).contains(Flags::NOSCRIPT) && !self.may_query(spec)
+                || self.context.is_stopped() =>
+            {
                 Err(NOT_ALLOWED.into())
             }
             Plan::Reject(Rejection::NoPermission) => {
@@ -168,6 +173,7 @@ impl Host<'_> {
                 Err("ERR Write commands are not allowed from read-only scripts.".into())
             }
             Plan::Reject(_) => Err(self.outside_slot(OTHER_SLOT).into()),
+            Plan::Remote(Remote::Search) => self.query(OwnedCommand::of_caller(caller, spec, argv), out),
             Plan::Session | Plan::Report => {
                 self.execute_without_keys(OwnedCommand::of_caller(caller, spec, argv), out)
             }
@@ -185,6 +191,18 @@ impl Host<'_> {
             }
         }
         executed
+    }
+
+    fn may_query(&self, spec: &CommandSpec) -> bool {
+        self.session.is_proxy() && may_query_in_transaction(&self.handle, spec, self.context.caller.database)
+    }
+
+    fn query(&mut self, command: OwnedCommand, out: &mut Vec<u8>) -> Result<(), Cow<'static, str>> {
+        if matches!(self.context.keyspace, Keyspace::Stored(_)) && command.database.home() != self.slot {
+            return Err(self.outside_slot(OTHER_SLOT).into());
+        }
+        out.extend(self.suspender.wait(self.context.query(command, true)));
+        Ok(())
     }
 
     fn execute_without_keys(
@@ -299,6 +317,10 @@ impl Host<'_> {
             let is_undeclared =
                 |key: &[u8]| !self.argv.skip(3).iter().take(self.program.key_count).any(|own| own == key);
             observer.track_keys(handle, (spec, argv, caller.database), &is_undeclared);
+        }
+        let is_at_primary = self.is_replicated && matches!(keyspace, Keyspace::Stored(_));
+        if spec.id == CommandId::FlushAll && is_at_primary && caller.database.home().is_some() {
+            return Err(FLUSHALL_IN_SCRIPT.into());
         }
         // In an unsharded database, such commands end the whole transaction.
         let is_sharded = caller.database.home().is_none();

@@ -74,6 +74,12 @@ impl Program {
             .fold(own, Mentions::with)
     }
 
+    /// Whether its source or one of its arguments names a search command.
+    pub(crate) fn may_search(&self, argv: Argv<'_>) -> bool {
+        let is_name = |arg: &[u8]| arg.get(..3).is_some_and(|start| start.eq_ignore_ascii_case(b"FT."));
+        self.mentions(argv).searches || argv.skip(3 + self.key_count).iter().any(is_name)
+    }
+
     /// Runs it with the keys and arguments of its command.
     pub(crate) fn run(
         &self,

@@ -6,9 +6,11 @@ use carousel_protocol::ShardId;
 use carousel_runtime::current;
 use carousel_shard::{CommitWait, LockRequest};
 use carousel_wal::transactions::TransactionId;
+use futures::FutureExt as _;
+use futures::future::OptionFuture;
 
 use super::{State, Transaction};
-use crate::worker::{ShardGuard, ShardHandle, Waits, Wakeup, waits_on};
+use crate::worker::{Frozen, ShardGuard, ShardHandle, Waits, Wakeup, waits_on};
 
 impl Transaction {
     /// Ends the transaction. Returns what its reply waits for.
@@ -34,7 +36,7 @@ impl Transaction {
         let served = self.serve_ready_keys();
         self.end_record();
         let State::Locked { id, shards, has_written } = self.state else { unreachable!("seen above") };
-        let waits = commit(&self.handle, id, shards, has_written);
+        let waits = commit(&self.handle, id, shards, has_written, self.frozen);
         let wakeup = |(client, reply)| (client, Wakeup { reply, waits: waits.clone(), refusal: None });
         self.handle.send_wakeups(served.into_iter().map(wakeup).collect());
         waits
@@ -46,9 +48,17 @@ impl Transaction {
     }
 }
 
-fn commit(handle: &Rc<ShardHandle>, id: TransactionId, shards: Vec<ShardId>, has_written: bool) -> Waits {
+fn commit(
+    handle: &Rc<ShardHandle>,
+    id: TransactionId,
+    shards: Vec<ShardId>,
+    has_written: bool,
+    frozen: Option<Frozen>,
+) -> Waits {
     // Replicas know nothing of the other shards' logs, so a member must keep its slots until those are written.
     let keeps_locks = has_written && handle.is_in_cluster();
+    // The next transaction on the slot may freeze the shard again, which must get to replicate in between.
+    let unlocks_later = keeps_locks || frozen.is_some();
     // It needs a number on one shard too: its records may be durable before its `Commit` is.
     let number = (has_written && !keeps_locks).then(|| handle.node.commit_board.begin(shards.len() as u16));
     let (mut waits, mut copies) = (Vec::with_capacity(shards.len()), Vec::new());
@@ -58,10 +68,12 @@ fn commit(handle: &Rc<ShardHandle>, id: TransactionId, shards: Vec<ShardId>, has
         let wait = core.transactions().commit(id, if has_written { &shards } else { &[] }, number);
         waits.extend((wait != CommitWait::None).then_some((shard, wait)));
         copies.extend(waits_on(shard, core.locks.copies_for(&core.config, &core.slots, id)));
-        if keeps_locks { entered.end_batch() } else { unlock(&mut entered, id) }
+        if unlocks_later { entered.end_batch() } else { unlock(&mut entered, id) }
     }
-    if keeps_locks {
-        current::spawn(unlock_when_logged(handle.clone(), id, shards, waits.clone()));
+    if unlocks_later {
+        let logs = if keeps_locks { waits.clone() } else { Waits::new() };
+        let unlock = unlock_when_logged(handle.clone(), id, shards, logs);
+        current::spawn(OptionFuture::from(frozen.map(Frozen::thaw)).then(|_| unlock));
     }
     waits.extend(copies);
     waits

@@ -13,6 +13,8 @@ mod commit;
 mod locks;
 mod ready_keys;
 
+use std::future::poll_fn;
+use std::pin::pin;
 use std::rc::Rc;
 
 use carousel_commands::{KeyPlace, Now};
@@ -331,11 +333,38 @@ impl Transaction {
     /// As [`Self::yield_now`], in a cluster. The changes so far stay out of the log and away from replicas, so the shard is
     /// frozen until the transaction ends.
     pub(super) async fn yield_frozen(&mut self) {
+        self.freeze();
+        current::yield_now().await;
+    }
+
+    fn freeze(&mut self) {
         if self.frozen.is_none() {
             self.frozen = Some(self.handle.freeze(self.home()));
         }
         self.take_locks();
-        current::yield_now().await;
+    }
+
+    /// Lets other tasks and threads use its shard between two of its commands. In a cluster its changes still make one record.
+    pub(super) fn let_go_of_shard(&mut self) {
+        if self.handle.has_other_members() {
+            self.freeze()
+        } else {
+            self.prepare_to_wait()
+        }
+        self.handle.release_mutex();
+    }
+
+    /// Awaits work that enters only its shard. An inline transaction stays inline, unless that work has to wait.
+    pub(super) async fn wait_for<T>(&mut self, work: impl Future<Output = T>) -> T {
+        let mut work = pin!(work);
+        poll_fn(|context| {
+            let poll = work.as_mut().poll(context);
+            if poll.is_pending() {
+                self.let_go_of_shard();
+            }
+            poll
+        })
+        .await
     }
 
     /// Records the changes that it has set aside.

@@ -9,7 +9,7 @@ use std::rc::Rc;
 
 use carousel_cluster::SlotMask;
 use roaring::RoaringBitmap;
-use tokio::sync::{Mutex, RwLockReadGuard, RwLockWriteGuard};
+use tokio::sync::{Mutex, OwnedRwLockReadGuard, OwnedRwLockWriteGuard};
 
 use super::{Entry, Indexes, catch_up};
 use crate::error::{Error, Result};
@@ -36,37 +36,47 @@ pub(super) struct Overlay {
 }
 
 pub(super) enum Access<'a> {
-    Alone(RwLockWriteGuard<'a, Index>),
+    Alone(OwnedRwLockWriteGuard<Index>),
     Beside(Reading<'a>, Rc<Overlay>),
 }
 
+type SharedIndex = Rc<OwnedRwLockReadGuard<Index>>;
+
 /// An index that is being read.
 pub(super) struct Reading<'a> {
-    pub(super) index: RwLockReadGuard<'a, Index>,
+    pub(super) index: SharedIndex,
     entry: &'a Entry,
+    since_ms: u64,
+}
+
+/// What an index knows of a [`Reading`].
+pub(super) struct Reader {
+    index: SharedIndex,
     since_ms: u64,
 }
 
 impl Drop for Reading<'_> {
     fn drop(&mut self) {
         let mut readers = self.entry.readers.borrow_mut();
-        let at = readers.iter().position(|since_ms| *since_ms == self.since_ms).expect("it was noted");
+        let is_own =
+            |reader: &Reader| reader.since_ms == self.since_ms && Rc::ptr_eq(&reader.index, &self.index);
+        let at = readers.iter().position(is_own).expect("it was noted");
         readers.swap_remove(at);
     }
 }
 
 impl Entry {
-    pub(super) fn reading<'a>(&'a self, index: RwLockReadGuard<'a, Index>, host: &dyn Host) -> Reading<'a> {
+    pub(super) fn reading(&self, index: SharedIndex, host: &dyn Host) -> Reading<'_> {
         let since_ms = host.now_ms();
-        self.readers.borrow_mut().push(since_ms);
+        self.readers.borrow_mut().push(Reader { index: index.clone(), since_ms });
         Reading { index, entry: self, since_ms }
     }
 
     fn needs_overlay(&self, now_ms: u64) -> bool {
-        self.readers.borrow().iter().any(|since_ms| now_ms >= since_ms + SLOW_MS)
+        self.readers.borrow().iter().any(|reader| now_ms >= reader.since_ms + SLOW_MS)
             && self.overlay.borrow().as_ref().is_none_or(|overlay| {
                 let has_first_reader =
-                    self.readers.borrow().iter().any(|since_ms| *since_ms < overlay.began_ms);
+                    self.readers.borrow().iter().any(|reader| reader.since_ms < overlay.began_ms);
                 overlay.size.get().0 < DOCUMENTS_MAX
                     && (has_first_reader || now_ms < overlay.began_ms + AGE_MS_MAX)
             })
@@ -80,41 +90,58 @@ impl Entry {
         patience_ms: u64,
     ) -> Option<Access<'_>> {
         {
-            let (mut writing, mut polls) = (pin!(self.index.write()), 0..patience_ms / (SLOW_MS / 4));
+            let (mut writing, mut polls) =
+                (pin!(self.index.clone().write_owned()), 0..patience_ms / (SLOW_MS / 4));
             while self.readers.borrow().is_empty() || !self.needs_overlay(host.now_ms()) {
                 if let Some(index) = pace.wait_for(&mut writing, SLOW_MS / 4).await {
-                    if let Some(overlay) = self
-                        .overlay
-                        .take()
-                        .and_then(Rc::into_inner)
-                        .filter(|overlay| overlay.size.get().0 > 0)
-                    {
-                        host.discard(Box::new(overlay));
-                    }
-                    return Some(Access::Alone(index));
+                    return Some(self.alone(index, host));
                 }
                 polls.next().filter(|_| pace.check().is_ok())?;
             }
         }
-        let reading = self.reading(pace.wait_for(self.index.read(), patience_ms).await?, host);
-        let begin = || {
-            let mut changes = Backlog::default();
-            reading
-                .index
-                .backlog
-                .iter()
-                .chain(self.changes.borrow().iter())
-                .for_each(|(slot, key)| changes.note(slot, key.map(|key| &**key)));
-            let state = Mutex::new((Index::new(self.definition.clone()), RoaringBitmap::new()));
-            Rc::new(Overlay {
-                state,
-                changes: changes.into(),
-                size: Cell::default(),
-                began_ms: host.now_ms(),
-            })
-        };
-        let overlay = self.overlay.borrow_mut().get_or_insert_with(begin).clone();
+        let index = pace.wait_for(self.index.clone().read_owned(), patience_ms).await?;
+        let reading = self.reading(index.into(), host);
+        let overlay =
+            self.overlay.borrow_mut().get_or_insert_with(|| self.new_overlay(&reading, host)).clone();
         Some(Access::Beside(reading, overlay))
+    }
+
+    /// As [`Self::access`], for a transaction whose changes have been collected.
+    ///
+    /// It waits only for writers, which skip its slot. A reader may be waiting for that slot, with writers queued behind it and with the
+    /// overlay in its hands. So the transaction shares that reader's lock, and makes an overlay of its own.
+    pub(super) async fn access_in_transaction(&self, host: &dyn Host, pace: &Pace<'_>) -> Option<Access<'_>> {
+        let mut writing = pin!(self.index.clone().write_owned());
+        loop {
+            let shared = self.readers.borrow().first().map(|reader| reader.index.clone());
+            if let Some(index) = shared {
+                let reading = self.reading(index, host);
+                let overlay = self.new_overlay(&reading, host);
+                return Some(Access::Beside(reading, overlay));
+            }
+            if let Some(index) = pace.wait_for(&mut writing, 1).await {
+                return Some(self.alone(index, host));
+            }
+            pace.check().ok()?;
+        }
+    }
+
+    fn alone(&self, index: OwnedRwLockWriteGuard<Index>, host: &dyn Host) -> Access<'_> {
+        if let Some(overlay) =
+            self.overlay.take().and_then(Rc::into_inner).filter(|overlay| overlay.size.get().0 > 0)
+        {
+            host.discard(Box::new(overlay));
+        }
+        Access::Alone(index)
+    }
+
+    fn new_overlay(&self, main: &Reading<'_>, host: &dyn Host) -> Rc<Overlay> {
+        let mut changes = Backlog::default();
+        for (slot, key) in main.index.backlog.iter().chain(self.changes.borrow().iter()) {
+            changes.note(slot, key.map(|key| &**key));
+        }
+        let state = Mutex::new((Index::new(self.definition.clone()), RoaringBitmap::new()));
+        Rc::new(Overlay { state, changes: changes.into(), size: Cell::default(), began_ms: host.now_ms() })
     }
 }
 
@@ -232,7 +259,7 @@ impl Indexes {
     /// Runs `work` while a slow query reads the first index. Returns the documents of the overlay.
     pub(crate) fn during_slow_query(&self, host: &dyn Host, work: impl FnOnce()) -> usize {
         let entry = self.by_fingerprint.borrow().values().next().unwrap().clone();
-        let _reading = entry.reading(entry.index.try_read().unwrap(), host);
+        let _reading = entry.reading(entry.index.clone().try_read_owned().unwrap().into(), host);
         work();
         entry.overlay.borrow().as_ref().map_or(0, |overlay| overlay.size.get().0)
     }

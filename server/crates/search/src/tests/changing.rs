@@ -47,6 +47,21 @@ fn page(shard: &Shard, query: &str, options: &str) -> Vec<(String, usize)> {
 }
 
 #[test]
+fn a_transaction_sees_its_writes_without_waiting_for_a_query() {
+    let shard = Shard::new(DEFINITION);
+    (0..2).for_each(|number| put(&shard, number, 100, None));
+    assert_eq!(page(&shard, "@n:[100 100]", "LIMIT 0 9").len(), 2);
+    shard.indexes.during_slow_query(&shard, || {
+        shard.is_in_transaction.set(true);
+        // Waiting for the index would end as late.
+        shard.pauses_left.set(1000);
+        put(&shard, 0, 200, None);
+        put(&shard, 2, 300, None);
+        assert_eq!(page(&shard, "@n:[0 999]", "SORTBY n"), [(key(1), 100), (key(0), 200), (key(2), 300)]);
+    });
+}
+
+#[test]
 fn every_row_matches_and_no_unchanged_document_is_missed() {
     type Test = fn(usize) -> bool;
     let queries: [(&str, Test); 5] = [

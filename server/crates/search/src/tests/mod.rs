@@ -35,6 +35,7 @@ pub(crate) struct Shard {
     changes: RefCell<Vec<(SlotId, Option<Vec<u8>>)>>,
     now_ms: Cell<u64>,
     locked: RefCell<SlotMask>,
+    is_in_transaction: Cell<bool>,
     on_pause: Option<Hook>,
     pauses_left: Cell<u64>,
     reads: Cell<usize>,
@@ -52,6 +53,7 @@ impl Shard {
             changes: RefCell::default(),
             now_ms: Cell::new(1),
             locked: RefCell::default(),
+            is_in_transaction: Cell::new(false),
             on_pause: None,
             pauses_left: Cell::new(u64::MAX),
             reads: Cell::new(0),
@@ -116,6 +118,7 @@ impl Scheduler for Shard {
 
     fn sleep(&self) -> Pending<'_> {
         self.locked.take();
+        self.pauses_left.update(|left| left.saturating_sub(self.is_in_transaction.get().into()));
         Box::pin(async {})
     }
 
@@ -125,6 +128,10 @@ impl Scheduler for Shard {
 }
 
 impl Host for Shard {
+    fn is_in_transaction(&self) -> bool {
+        self.is_in_transaction.get()
+    }
+
     fn now_ms(&self) -> u64 {
         self.now_ms.get()
     }

@@ -1,4 +1,4 @@
-//! The `FT.*` commands that read an index, at the node that is asked.
+//! Parses a command that reads an index, and joins the parts of its result.
 
 use std::sync::Arc;
 
@@ -10,19 +10,48 @@ use carousel_search::{
     Cursor, CursorRequest, Definition, Error, Hybrid, Pace, Request, Statistics, Table, Task, tags_task,
     write_info, write_tags,
 };
-use carousel_shard::command::OwnedCommand;
+use carousel_shard::command::{Caller, OwnedCommand};
 
-use super::Proxy;
-use crate::worker::SearchHost;
+use super::{Asked, Reader, Source, deadline_ns};
 
-impl Proxy {
-    pub(super) async fn read_index(
+const CURSOR_IN_TRANSACTION: &str = "ERR WITHCURSOR is not allowed inside a transaction or script";
+
+impl Reader<'_> {
+    /// Executes a [query](super::is_query) or `FT.CURSOR`.
+    pub(crate) async fn read(
+        &self,
+        caller: Caller,
+        command: &OwnedCommand,
+        out: &mut ReplyWriter<'_>,
+    ) -> Result<(), Error> {
+        let with_dialect = self.with_default_dialect(command);
+        let command = with_dialect.as_ref().unwrap_or(command);
+        let (catalog, id) = (self.handle.node.search.catalog.load(), command.spec.id);
+        let (arguments, database): (Vec<_>, _) =
+            (command.argv().iter().skip(1).collect(), command.database.plain());
+        if id == CommandId::FtList {
+            let all = catalog.definitions().iter().filter(|one| one.database == database);
+            out.array(all.clone().count());
+            all.for_each(|one| out.bulk(one.name.as_bytes()));
+            return Ok(());
+        }
+        if id == CommandId::FtCursor
+            && !command.spec.subcommand(arguments[0]).is_some_and(|sub| sub.arity.fits(1 + arguments.len()))
+        {
+            return Err(Error::Refused("ERR syntax error. Use FT.CURSOR READ|DEL index cursor".into()));
+        }
+        let definition = catalog.find(database, arguments[usize::from(id == CommandId::FtCursor)])?;
+        self.check_prefixes(caller, command, definition, false)?;
+        self.read_index(definition, (command, &arguments), out).await
+    }
+
+    async fn read_index(
         &self,
         definition: &Arc<Definition>,
         (command, arguments): (&OwnedCommand, &[&[u8]]),
         out: &mut ReplyWriter<'_>,
     ) -> Result<(), Error> {
-        let (handle, id) = (&*self.handle, command.spec.id);
+        let (handle, id) = (&**self.handle, command.spec.id);
         let uses = handle.node.search.count_use(definition);
         if id == CommandId::FtHybrid {
             return Box::pin(self.search_hybrid(definition, (command, arguments), out)).await;
@@ -32,18 +61,20 @@ impl Proxy {
         if id == CommandId::FtTagVals || request.as_ref().is_some_and(|request| request.needs_protocol_6) {
             self.require_search_options()?;
         }
-        let until_ns =
-            self.deadline_ns(request.as_ref().map_or(TIMEOUT_MS_DEFAULT, |request| request.timeout_ms));
-        let (host, asked) = (SearchHost::new(handle, until_ns), (&**definition, command, until_ns));
+        let until_ns = deadline_ns(
+            self.handle,
+            request.as_ref().map_or(TIMEOUT_MS_DEFAULT, |request| request.timeout_ms),
+        );
+        let (host, asked) = (self.host(until_ns), (definition, command, until_ns));
         let (working_bytes, cursors) = (handle.node.settings().working_bytes(), &handle.node.search.cursors);
         let pace = Pace::new(&host, QUERY_STEP_NS).with_result_bytes(working_bytes);
         let mut cursor = match request {
             None if id == CommandId::FtInfo => {
-                write_info(definition, &self.ask_indexes(asked, Task::Describe).await?, uses, out);
+                write_info(definition, &self.ask(asked, Task::Describe).await?, uses, out);
                 return Ok(());
             }
             None if id == CommandId::FtTagVals => {
-                let parts = self.ask_indexes(asked, tags_task(definition, arguments[1])?).await?;
+                let parts = self.ask(asked, tags_task(definition, arguments[1])?).await?;
                 return write_tags(&parts, out, &pace).await;
             }
             None => {
@@ -53,6 +84,9 @@ impl Proxy {
                     return Ok(());
                 }
                 cursor
+            }
+            Some(request) if request.has_cursor() && matches!(self.source, Source::Transaction(_)) => {
+                return Err(Error::Refused(CURSOR_IN_TRANSACTION.into()));
             }
             Some(request) => {
                 self.warn_of_dialect(definition, &request, &arguments[1..]);
@@ -75,13 +109,12 @@ impl Proxy {
 
     async fn find(
         &self,
-        asked: (&Definition, &OwnedCommand, u64),
+        asked: Asked<'_>,
         request: &Request,
         pace: &Pace<'_>,
     ) -> Result<(Task, Table), Error> {
-        let is_spread = asked.1.database.home().is_none() && self.routes().slots_by_target().len() > 1;
-        let statistics = match is_spread && request.needs_statistics() {
-            true => Some(Statistics::of(&self.ask_indexes(asked, Task::Count).await?)),
+        let statistics = match self.is_spread(asked.1.database) && request.needs_statistics() {
+            true => Some(Statistics::of(&self.ask(asked, Task::Count).await?)),
             false => None,
         };
         let task = if self.require_search_options().is_ok() {
@@ -89,7 +122,7 @@ impl Proxy {
         } else {
             Task::Find(statistics)
         };
-        let table = Table::of(request, &task, self.ask_indexes(asked, task.clone()).await?, pace).await?;
+        let table = Table::of(request, &task, self.ask(asked, task.clone()).await?, pace).await?;
         Ok((task, table))
     }
 
@@ -102,9 +135,8 @@ impl Proxy {
     ) -> Result<(), Error> {
         let Some((words, task)) = cursor.next_load() else { return Ok(()) };
         let request = Request::parse(definition, CommandId::FtAggregate, &words[2..])?;
-        let parts = self
-            .ask_indexes((definition, &OwnedCommand::command(command.database, &words), until_ns), task)
-            .await?;
+        let parts =
+            self.ask((definition, &OwnedCommand::command(command.database, &words), until_ns), task).await?;
         cursor.fill(&request, parts, pace).await
     }
 
@@ -116,8 +148,8 @@ impl Proxy {
     ) -> Result<(), Error> {
         self.require_search_options()?;
         let (hybrid, began_ns) = (Hybrid::parse(definition, &arguments[1..])?, self.handle.now().mono_ns);
-        let until_ns = self.deadline_ns(hybrid.result.timeout_ms);
-        let host = SearchHost::new(&self.handle, until_ns);
+        let until_ns = deadline_ns(self.handle, hybrid.result.timeout_ms);
+        let host = self.host(until_ns);
         let pace =
             Pace::new(&host, QUERY_STEP_NS).with_result_bytes(self.handle.node.settings().working_bytes());
         let find = async |search: &[Vec<u8>]| {

@@ -10,7 +10,7 @@ use carousel_protocol::resp::{ReplyWriter, Version};
 use carousel_search::{Definition, Error, Request};
 use carousel_shard::command::OwnedCommand;
 
-use super::Proxy;
+use super::Reader;
 
 const SETTING: &str = "search-default-dialect";
 /// The setting's name in `FT.CONFIG`.
@@ -19,7 +19,7 @@ const OPTION: &[u8] = b"DEFAULT_DIALECT";
 const BUILT_IN: u8 = 2;
 const WARNING_PAUSE_NS: u64 = 60_000_000_000;
 
-impl Proxy {
+impl Reader<'_> {
     /// Refuses a command that some member may be unable to read.
     pub(super) fn require_search_options(&self) -> Result<(), Error> {
         self.handle
@@ -67,7 +67,7 @@ impl Proxy {
     }
 
     /// `FT.CONFIG GET pattern` or `FT.CONFIG SET option value`.
-    pub(super) async fn configure_search(
+    pub(crate) async fn configure_search(
         &self,
         arguments: &[&[u8]],
         out: &mut ReplyWriter<'_>,

@@ -1,5 +1,5 @@
 //! Blocking commands of a connection that relays. A command is relayed, and after each attempt in vain its client waits at the
-//! primaries of its keys.
+//! primaries of its keys. At the primary, a command that comes alone needs no relay unless its commit fails.
 
 use std::future::poll_fn;
 use std::task::Poll;
@@ -40,6 +40,8 @@ pub(super) enum Attempts {
 enum Woken {
     WithReply(Vec<u8>),
     ToTryAgain,
+    /// The wait has not begun.
+    Refused,
 }
 
 impl Connection {
@@ -120,6 +122,15 @@ impl Connection {
             self.until(input, Outbox::is_executed).await;
         }
         let mut is_first = true;
+        if let Some((slot, target)) = here().filter(|(_, target)| self.may_skip_relay(target.shard)) {
+            match self.wait_at_own_shard(first, slot, target, traits, until_ns, input).await? {
+                Woken::WithReply(reply) if !must_wait(first.spec, &reply, version) => {
+                    return Ok(Attempts::Answered(Answer::committed(reply)));
+                }
+                Woken::WithReply(_) | Woken::ToTryAgain => is_first = false,
+                Woken::Refused => {}
+            }
+        }
         loop {
             if self.has_gone() {
                 return Err(Failure::Stopped.into());
@@ -165,12 +176,26 @@ impl Connection {
                     }
                 }
             };
-            if let Woken::WithReply(reply) = woken
-                && !must_wait(later.spec, &reply, version)
-            {
-                return Ok(Attempts::Answered(Answer::committed(reply)));
+            match woken {
+                Woken::WithReply(reply) if !must_wait(later.spec, &reply, version) => {
+                    return Ok(Attempts::Answered(Answer::committed(reply)));
+                }
+                Woken::WithReply(_) | Woken::ToTryAgain => {}
+                Woken::Refused => {
+                    self.block_until(later, current::sleep(RETRY_PAUSE / 10), until_ns, input).await?
+                }
             }
         }
+    }
+
+    /// Whether the first attempt at a shard of this node needs nothing of the relay. That orders it among the client's other requests,
+    /// makes it wait for offers, names its author, and limits its reply.
+    fn may_skip_relay(&self, shard: ShardId) -> bool {
+        self.outbox.is_relay_idle()
+            && self.done >= self.input.len()
+            && self.session.tracking.is_none()
+            && !self.handle.settings().has_hard_output_limit
+            && self.handle.try_enter(shard).is_some_and(|shard| !shard.core.blocked.has_offers())
     }
 
     /// Whether an attempt has been served on this node, and further requests have arrived before its commit. Without those it awaits
@@ -223,18 +248,19 @@ impl Connection {
             Ok(Began::Served(executed)) => executed,
             Ok(Began::Blocked(mut wait)) => {
                 let end = either(sleep_until(handle, until_ns), self.proxy.until_rerouted(slot, target));
-                match self.block(command, wait.claim.clone(), wait.served(end), input).await? {
+                let served = self.block(command, wait.claim.clone(), wait.served(end), input).await?;
+                let seen = wait.end();
+                match served {
                     Some(Ok(executed)) => executed,
                     Some(Err(Refusal::Answer(text))) if text == BECAME_STANDBY => {
                         return Ok(Woken::WithReply(error_reply(&text)));
                     }
+                    // A timeout tells the client that the keys had nothing, which must be committed.
+                    None if handle.released(&seen).await.is_err() => return Ok(Woken::ToTryAgain),
                     Some(Err(_)) | None => return self.check_deadline(until_ns).map(|()| Woken::ToTryAgain),
                 }
             }
-            Err(_) => {
-                self.block_until(command, current::sleep(RETRY_PAUSE / 10), until_ns, input).await?;
-                return Ok(Woken::ToTryAgain);
-            }
+            Err(_) => return Ok(Woken::Refused),
         };
         // It may have waited for longer than receipts are kept, but it has been served just now.
         let served_ns =

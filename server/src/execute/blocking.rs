@@ -25,7 +25,7 @@ use super::command::Terms;
 use super::footprint::Footprint;
 use super::transaction::Transaction;
 use super::{Executed, command, reply_of};
-use crate::worker::{KeptShard, ShardHandle, Wakeup, waits_on};
+use crate::worker::{KeptShard, ShardHandle, Waits, Wakeup, waits_on};
 
 /// A command that was delayed for at most this long, by locks or earlier requests, counts as executed on arrival.
 pub(crate) const AT_ONCE_NS: u64 = 10_000_000;
@@ -90,11 +90,13 @@ pub(crate) fn try_begin(
     });
     shard.end_batch();
     executed?;
+    let waits = waits_on(shard.id, waits);
     if !must_wait(command.spec, &reply, caller.version) {
-        return Ok(Began::Served((reply, waits_on(shard.id, waits))));
+        return Ok(Began::Served((reply, waits)));
     }
     let kept = KeptShard::new(handle, shard);
-    let wait = Wait::new(handle, claim, command, caller.version);
+    let mut wait = Wait::new(handle, claim, command, caller.version);
+    wait.seen = waits;
     if let Some(stamp) = later {
         kept.enter().core.blocked.set_stamp(wait.id, stamp);
     }
@@ -126,6 +128,8 @@ pub(crate) struct Wait {
     handle: Rc<ShardHandle>,
     id: u64,
     pub(crate) claim: Claim,
+    /// The commits of the state in which [`try_begin`] has found nothing.
+    seen: Waits,
     wakeups: UnboundedReceiver<Wakeup>,
     shards: BTreeSet<ShardId>,
     is_coordination: bool,
@@ -151,7 +155,15 @@ impl Wait {
                 wakeup.clone(),
             );
         }
-        Self { handle: handle.clone(), id, claim: claim.clone(), wakeups, shards, is_coordination }
+        Self {
+            handle: handle.clone(),
+            id,
+            claim: claim.clone(),
+            seen: Waits::new(),
+            wakeups,
+            shards,
+            is_coordination,
+        }
     }
 
     /// Waits on this thread's shard for an [offer](carousel_shard::view::Blocking::await_ready). `id` is a random number of the client's node.
@@ -172,10 +184,16 @@ impl Wait {
             handle: handle.clone(),
             id,
             claim,
+            seen: Waits::new(),
             wakeups,
             shards: [handle.id].into(),
             is_coordination: false,
         }
+    }
+
+    /// Takes the client out of the queues. Returns what a reply waits for that says that the keys had nothing.
+    pub(crate) fn end(mut self) -> Waits {
+        std::mem::take(&mut self.seen)
     }
 
     /// Waits until the client is served. `None` if `end` completes first. It never returns once `CLIENT UNBLOCK` has the claim.

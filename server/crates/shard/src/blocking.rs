@@ -225,6 +225,13 @@ impl Blocked {
         self.waiters.insert(waiter.connection, waiter);
     }
 
+    /// How many waiters in a row, from this position of a key's queue on, wait for the same thing. Idle workers all do, and looking
+    /// at each of them would make a push cost more the more workers there are.
+    pub(crate) fn count_waiting_for(&self, awaited: &Awaited, place: &KeyPlace, from: usize) -> usize {
+        let queue = self.queues.get(place).into_iter().flat_map(|queue| queue.range(from..));
+        queue.take_while(|(_, wanted)| matches!(wanted, Wanted::Elements(own) if own == awaited)).count()
+    }
+
     /// Makes the command of a client that has just blocked leave a receipt when it is served.
     pub fn set_stamp(&mut self, connection: u64, stamp: Stamp) {
         self.stamps.insert(connection, stamp);

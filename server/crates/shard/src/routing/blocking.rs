@@ -251,6 +251,16 @@ impl Shard {
                 Ok(false) => {
                     // The next may wait for another type.
                     *at += 1;
+                    if let Wanted::Elements(lacking) = awaited
+                        && !lacking.is_there(
+                            &self.tables,
+                            self.tables.key_at(place.0, place.1, &place.2),
+                            &place.2,
+                            now.unix_ms,
+                        )
+                    {
+                        *at += self.blocked.count_waiting_for(lacking, place, *at);
+                    }
                     continue;
                 }
                 Err(refusal) if refusal.waits() => return Next::Later,

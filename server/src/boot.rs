@@ -127,8 +127,7 @@ pub fn run(mut settings: Settings, set_log_level: Box<dyn Fn(LogLevel)>) -> anyh
     sentinel.start(&view, for_sentinel).map_err(|error| anyhow!("cannot serve sentinel-port: {error}"))?;
     drop(to_control);
     let on_link = crate::worker::acceptor(cores.clone(), senders.clone());
-    let from_control =
-        |(id, mailbox)| crate::worker::control_sender(ShardId(id), mailbox, cores.clone(), view.clone());
+    let from_control = |(id, mailbox)| crate::worker::control_sender(ShardId(id), mailbox, cores.clone());
     let senders: Vec<_> = (0..).zip(senders).map(from_control).collect();
     let ready = {
         let (settings, reason) = (settings.clone(), selected.reason.clone());

@@ -1,13 +1,12 @@
-//! Lets the idle shards of a big node tick less often. Waking a thread costs far more than an idle tick's work.
+//! Lets idle shards tick less often. Waking a thread costs far more than an idle tick's work.
 //!
-//! A shard *dozes* once nothing has happened to it for a while. Together, the dozing shards of a node tick about as often as eight that are
-//! awake. Any request, record or new map ends that at once.
+//! A shard *dozes* once nothing has happened to it for a while. Together, the dozing shards of a big node tick about as often as eight that
+//! are awake. Any request, record or new map ends that at once.
 
 use std::cell::Cell;
-use std::sync::Arc;
 
 use carousel_node::limits::TICK;
-use carousel_node::{NodeView, ShardSender, ToShard};
+use carousel_node::{ShardSender, ToShard};
 use carousel_protocol::ShardId;
 use carousel_runtime::mailbox::Sender;
 use carousel_runtime::{LocalNotify, current};
@@ -17,7 +16,8 @@ use super::{Cores, Message, ShardHandle, either};
 /// Longer than every timeout that a shard counts in ticks.
 const IDLE_TICKS: u32 = 40;
 const SHARDS_PER_TICK: u32 = 8;
-/// The longest pause. Expiry in the background is late by this much.
+/// The shortest and the longest pause. Expiry in the background is late by this much.
+const TICKS_MIN: u32 = 4;
 const TICKS_MAX: u32 = 10;
 
 #[derive(Default)]
@@ -28,20 +28,18 @@ pub(super) struct Dozing {
     alarm: LocalNotify,
 }
 
-/// How the control thread reaches a shard. A lease is no reason to wake a dozing one.
-pub(crate) fn control_sender(
-    shard: ShardId,
-    mailbox: Sender<Message>,
-    cores: Cores,
-    node: Arc<NodeView>,
-) -> ShardSender {
+/// How the control thread reaches a shard. A lease is no reason to wake one that sleeps.
+pub(crate) fn control_sender(shard: ShardId, mailbox: Sender<Message>, cores: Cores) -> ShardSender {
     ShardSender::new(move |message| {
         if let ToShard::Lease { version, until_ns } = message
-            && node.liveness.shard(shard).is_dozing()
+            // The mutex of a single shard is never released, so only its own thread may take it.
+            && cores.count() > 1
+            && let states = cores.clone().for_this_thread()
+            && states.take_if_free(shard)
         {
-            let states = cores.clone().for_this_thread();
-            if states.try_take(shard, std::time::Duration::ZERO) {
-                let mut state = states.lock(shard);
+            let mut state = states.lock(shard);
+            // The first map, which may still be in the mailbox, drops earlier grants.
+            if state.core.cluster().is_some() {
                 state.core.control().grant_lease(version, until_ns);
                 if !state.core.has_output() {
                     return;
@@ -76,14 +74,14 @@ impl ShardHandle {
     }
 
     pub(super) async fn next_tick(&self) {
-        let (own, ticks) = (&self.dozing, (u32::from(self.shard_count) / SHARDS_PER_TICK).min(TICKS_MAX));
-        if ticks > 1 {
+        let own = &self.dozing;
+        let ticks = (u32::from(self.shard_count) / SHARDS_PER_TICK).clamp(TICKS_MIN, TICKS_MAX);
+        let is_idle = {
             let shard = self.enter_own();
             let activity = shard.activity();
-            let is_idle =
-                own.activity.replace(activity) == activity && shard.core.stats().session_count() == 0;
-            own.idle_ticks.update(|idle| if is_idle { idle.saturating_add(1) } else { 0 });
-        }
+            own.activity.replace(activity) == activity && shard.core.stats().session_count() == 0
+        };
+        own.idle_ticks.update(|idle| if is_idle { idle.saturating_add(1) } else { 0 });
         if !self.is_dozing() {
             return current::sleep(TICK).await;
         }

@@ -115,16 +115,19 @@ pub(super) async fn remove(
     let mut now = handle.now();
     let began_ns = now.mono_ns;
     loop {
-        let more = {
+        let (more, has_removed) = {
             let mut shard = handle.enter_own();
             if !shard.may_remove(now) || now.mono_ns - began_ns >= limits::TICK.as_nanos() as u64 {
                 break;
             }
             let more = handle.watch_time(event, || step(&mut shard.core, now));
             shard.end_batch();
-            more
+            (more, shard.core.has_output())
         };
-        current::yield_now().await;
+        // Each further iteration of the event loop costs an idle shard a system call.
+        if more || has_removed {
+            current::yield_now().await;
+        }
         if !more {
             break;
         }

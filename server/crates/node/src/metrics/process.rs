@@ -42,10 +42,13 @@ pub struct AllocatorReading {
 impl AllocatorReading {
     /// A node is idle after this time without activity, and then reads once in this time.
     const IDLE_NS: u64 = 1_000_000_000;
+    /// Traffic from other nodes counts in these steps, because idle nodes poll each other.
+    const PEER_BYTES_STEP: u64 = 16 << 10;
 
     pub fn bytes(&mut self, now: Now, totals: &Totals) -> u64 {
         let Totals { net_in_bytes, net_out_bytes, peer_in_bytes, used_bytes, freeing, .. } = *totals;
-        let activity = [net_in_bytes, net_out_bytes, peer_in_bytes, used_bytes, freeing];
+        let activity =
+            [net_in_bytes, net_out_bytes, peer_in_bytes / Self::PEER_BYTES_STEP, used_bytes, freeing];
         if std::mem::replace(&mut self.activity, activity) != activity || self.bytes == 0 {
             self.active_ns = now.mono_ns;
         }

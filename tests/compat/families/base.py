@@ -2,7 +2,10 @@
 
 import generator
 
-CONTAINERS = {"xgroup", "xinfo", "script", "function", "pubsub", "object"}
+CONTAINERS = {
+    *("acl", "client", "cluster", "command", "config", "ft.config", "ft.cursor", "function", "json.debug", "latency"),
+    *("memory", "module", "object", "pubsub", "script", "slowlog", "xgroup", "xinfo"),
+}
 
 
 def parse(text):

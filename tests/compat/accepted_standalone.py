@@ -96,10 +96,6 @@ def tracks_what_it_writes(draw):
     return draw.has_pushes and uses("GET", "MGET")(draw) and uses("SET", "MSET", "DEL")(draw)
 
 
-def publishes_from_copies(draw):
-    return calls("PUBLISH", "SPUBLISH")(draw) and any(map(may_use_several_databases, draw.commands))
-
-
 def manages_search(draw):
     others = [each for each in draw.commands if each.name.startswith("FT.") and each.name not in QUERIES]
     return any(draw.is_transaction or each.caller for each in others)
@@ -181,7 +177,7 @@ LIMITS = [
         gets="cluster-admin config set",
     ),
     Limit("Other commands of operators", no_example="only the shape of their replies is compared"),
-    Limit("Messages of a request on several databases", publishes_from_copies, no_example="it depends on time"),
+    Limit("Messages of a request on several databases", no_example="it needs concurrent requests"),
     Limit("Keyspace notifications", no_example="it depends on time; those of each database are compared"),
     Limit("Invalidations", tracks_what_it_writes, no_example="it depends on time; the test waits for them"),
     Limit("Blocked clients", no_example="it needs concurrent requests; in test_unsharded.py"),

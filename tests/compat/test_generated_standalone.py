@@ -197,7 +197,9 @@ def refused(ports):
     """The names and ways in which the command table allows only an error."""
     with closing(Side(*ports)) as side:
         in_scripts, in_multi = flagged(side, b"noscript"), flagged(side, b"no_multi") | {"MULTI", "WATCH"}
-    return {(name, IN_SCRIPT) for name in in_scripts} | {(name, IN_MULTI) for name in in_multi}
+    pairs = {(name, IN_SCRIPT) for name in in_scripts} | {(name, IN_MULTI) for name in in_multi}
+    # The flags of queries describe a sharded database.
+    return {(name, way) for name, way in pairs if name not in accepted_standalone.QUERIES}
 
 
 def rounds(family):

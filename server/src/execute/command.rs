@@ -12,7 +12,7 @@ use carousel_shard::{CommitWait, Consistency, Refusal, Request};
 
 use super::footprint::Footprint;
 use super::observe::{Seen, note_flush};
-use super::script::Program;
+use super::search::may_search;
 use super::transaction::{Transaction, is_brief};
 use super::{Executed, Failure, Parking, copy};
 use crate::plan::{is_script, may_write};
@@ -93,13 +93,6 @@ pub(crate) fn may_visit(shard: &ShardGuard<'_>, (spec, argv, database): Seen<'_>
         && shard.handle.has_other_members())
         && is_brief(shard, database, spec, argv)
         && !(is_script(spec) && may_search(shard.handle, (spec, argv, database)))
-}
-
-/// Whether a script will probably use indexes, which belong to the thread of their shard.
-fn may_search(handle: &ShardHandle, (spec, argv, database): Seen<'_>) -> bool {
-    database.home().is_some()
-        && !handle.node.search.catalog.load().definitions().is_empty()
-        && Program::find(handle, spec, argv).is_ok_and(|program| program.may_search(argv))
 }
 
 /// Executes a command on its shard's own thread, as soon as its slot allows. Also returns the nanoseconds that it took there.

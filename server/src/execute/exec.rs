@@ -26,6 +26,7 @@ use super::messages::Underway;
 use super::migrate_target::PollGone;
 use super::observe::{Observer, seen};
 use super::script::Program;
+use super::search::{begin_with_indexes, may_search};
 use super::session::{detached_session, execute_in_session};
 use super::transaction::Transaction;
 use super::{Executed, Failure, caller, copy, each_shard, error_reply, migrate, script, view};
@@ -232,7 +233,16 @@ pub(crate) async fn execute_relayed(
         && (request.spec.id != CommandId::Eval || request.argv.get(1).starts_with(b"#!"));
     footprint.writes &= !(may_have_flags
         && Program::find(handle, request.spec, request.argv).is_ok_and(|it| it.is_read_only));
-    let mut transaction = Transaction::begin(handle, caller, footprint).await?;
+    let may_reserve = shard == handle.id && handle.has_other_members();
+    let searching = commands.iter().find(|command| may_reserve && may_search(handle, seen(command)));
+    let (mut transaction, _indexes) = match searching {
+        Some(command) => {
+            let (transaction, indexes) =
+                Box::pin(begin_with_indexes(handle, caller, footprint, command.database)).await?;
+            (transaction, Some(indexes))
+        }
+        None => (Transaction::begin(handle, caller, footprint).await?, None),
+    };
     if !is_script(request.spec) {
         transaction.begin_exec();
     }

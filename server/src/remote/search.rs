@@ -14,10 +14,11 @@ use carousel_search::limits::TIMEOUT_MS_DEFAULT;
 use carousel_search::{Definition, Error, Part, Task, change_of};
 use carousel_shard::Refusal;
 use carousel_shard::command::{Caller, OwnedCommand};
+use carousel_shard::slot::Serve;
 use futures::future::join_all;
 
 use super::message::{Call, Response, Search};
-use super::serve::refusal_of_node;
+use super::serve::{WAIT_NS_MAX, refusal_of_node};
 use super::{Proxy, given_up};
 use crate::execute::reply_of;
 use crate::search::{Asked, Reader, Source, deadline_ns, execute_task, is_query, writer};
@@ -184,6 +185,15 @@ pub(super) async fn serve(handle: &Rc<ShardHandle>, search: Search) -> Response 
         admitted.and_then(|()| handle.enter_own().core.admit_database(command.database, false))
     {
         return Response::Searched { result: Err(Error::Retry), reason: refusal.into_text().into() };
+    }
+    // Transactions that follow each other leave their slot free only for moments, which a repeated call would miss.
+    let is_locked =
+        |slot| handle.owner(slot) == handle.id && handle.enter_own().core.serve(slot) == Serve::Locked;
+    while command.database.home().is_some_and(is_locked)
+        && handle.now().mono_ns < now.mono_ns + timeout_ns.min(WAIT_NS_MAX)
+    {
+        handle.await_news_of(handle.id);
+        handle.woken().await;
     }
     let host = SearchHost::new(handle, now.mono_ns.saturating_add(timeout_ns));
     let execute = async {

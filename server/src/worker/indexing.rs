@@ -10,7 +10,7 @@ use carousel_cluster::SlotMask;
 use carousel_protocol::{Database, SlotId};
 use carousel_runtime::{LocalNotify, current};
 use carousel_search::limits::INDEXING_STEP_NS;
-use carousel_search::{Host, Indexes, NoteChange, Pace, Pending, Scheduler};
+use carousel_search::{Host, Indexes, NoteChange, Pace, Pending, Reservation, Scheduler};
 use carousel_shard::slot::Serve;
 use carousel_shard::{CommitWait, Refusal};
 use carousel_store::{KeyHasher, Table};
@@ -26,6 +26,9 @@ const LAG_PART: usize = 64;
 const STALLED_NS: u64 = 1_000_000_000;
 /// A primary's records do not wait. So beyond twice the lag, steps of indexing are this long.
 const HURRIED_STEP_NS: u64 = 2_000_000;
+
+/// How long a transaction waits for its indexes before it begins without them. This is several turns of indexing.
+const RESERVING_NS: u64 = 200_000_000;
 
 /// A thread's indexes.
 #[derive(Default)]
@@ -173,6 +176,12 @@ impl ShardHandle {
             indexing.is_due.set();
         }
         &indexing.indexes
+    }
+
+    /// See [`Indexes::reserve`].
+    pub(crate) async fn reserve_indexes(&self, database: Database) -> Reservation {
+        let host = SearchHost::new(self, self.now().mono_ns + RESERVING_NS);
+        self.indexes().reserve(database.plain(), &Pace::new(&host, INDEXING_STEP_NS)).await
     }
 
     /// Collects the changed keys, publishes the figures, and ends idle cursors.

@@ -45,6 +45,6 @@ pub use self::info::write_info;
 pub use self::pace::{Pace, Pending, Scheduler};
 pub use self::part::{Part, Selection, Statistics, Task};
 pub use self::request::{Hybrid, Request};
-pub use self::shard::{IndexUsage, Indexes};
+pub use self::shard::{IndexUsage, Indexes, Reservation};
 pub use self::table::Table;
 pub use self::tags::{tags_task, write_tags};

@@ -4,6 +4,7 @@
 //! meanwhile wait outside the lock, unless the query is slow: see [`overlay`].
 
 mod overlay;
+mod reservation;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -24,6 +25,8 @@ use crate::pace::Pace;
 use crate::part::{Figures, Part, Row, Task};
 use crate::request::Request;
 use crate::shard::overlay::{Access, Overlay, Reader};
+pub use crate::shard::reservation::Reservation;
+use crate::shard::reservation::Reserved;
 
 /// How long background work keeps an index's lock: at least, and at most when it matches the time of queries.
 const TURN_NS_MIN: u64 = 200_000;
@@ -53,6 +56,7 @@ struct Entry {
     /// The queries that are reading it.
     readers: RefCell<Vec<Reader>>,
     overlay: RefCell<Option<Rc<Overlay>>>,
+    reserved: Reserved,
     /// It has just been created or altered, and its first scan is under way.
     is_new: Cell<bool>,
     /// The slots of a first scan that may be skipped, and when it begins otherwise.
@@ -293,24 +297,49 @@ impl Indexes {
         host: &dyn Host,
         pace: &Pace<'_>,
     ) -> Result<(Part, SlotMask)> {
+        let updated = self.update((entry, &mut *index), slots, &task.0, host, pace).await;
+        // A transaction does not pause, so nobody could share the index. Its next query needs the lock again.
+        if host.is_in_transaction() {
+            let read = async {
+                let (served, scope) = updated?;
+                let part =
+                    self.read((&index, scope.as_ref(), &entry.changes), &served, task, host, pace).await?;
+                Ok((part, served))
+            };
+            let result = Box::pin(read).await;
+            entry.reserved.give_back(index);
+            return result;
+        }
+        let (served, scope) = updated?;
+        let main = entry.reading(index.downgrade().into(), host);
+        let part =
+            self.read((&main.index, scope.as_ref(), &entry.changes), &served, task, host, pace).await?;
+        Ok((part, served))
+    }
+
+    /// Indexes the changes so far. Returns those of the slots that are served, and their scope unless that is the index's own.
+    async fn update(
+        &self,
+        (entry, index): (&Entry, &mut Index),
+        slots: &SlotMask,
+        task: &Task,
+        host: &dyn Host,
+        pace: &Pace<'_>,
+    ) -> Result<(SlotMask, Option<Scope>)> {
         let (mut served, start_ns) = (host.admit(slots), pace.spent_ns());
-        self.take_changes(entry, &mut index, host);
+        self.take_changes(entry, index, host);
         let is_first_scan = entry.is_new.get() && !index.backlog.slots.intersection(&served).is_empty();
         let until_ns =
-            if matches!(task.0, Task::Describe) && is_first_scan { start_ns + DESCRIBE_NS } else { u64::MAX };
-        let locked = catch_up((&mut index, &entry.changes), Some(&served), host, until_ns, pace).await;
-        self.note_progress(&mut index);
-        entry.note_usage(&index);
+            if matches!(task, Task::Describe) && is_first_scan { start_ns + DESCRIBE_NS } else { u64::MAX };
+        let locked = catch_up((&mut *index, &entry.changes), Some(&served), host, until_ns, pace).await;
+        self.note_progress(index);
+        entry.note_usage(index);
         pace.check()?;
         if pace.spent_ns() > start_ns {
             served = self.still_served(&served, locked, &entry.changes, host);
         }
         let scope = index.focus(&served, pace).await?;
-        let main = entry.reading(index.downgrade().into(), host);
-        Ok((
-            self.read((&main.index, scope.as_ref(), &entry.changes), &served, task, host, pace).await?,
-            served,
-        ))
+        Ok((served, scope))
     }
 
     /// Keys are read after their slots were admitted. They count if the slots have stayed here, and were neither locked nor replaced.
@@ -427,6 +456,7 @@ impl Entry {
             index: Arc::new(RwLock::new(Index::new(definition.clone()))),
             readers: RefCell::default(),
             overlay: RefCell::default(),
+            reserved: Reserved::default(),
             is_new: Cell::new(!slots.is_empty()),
             unscanned: RefCell::default(),
             changes: Backlog::of(slots).into(),

@@ -327,7 +327,7 @@ impl Transaction {
         }
     }
 
-    /// Begins a transaction without scripts, if that takes no more than a short wait.
+    /// Begins a transaction, if that takes no more than a short wait. It may have scripts only on a node with other members.
     ///
     /// # Errors
     /// The footprint stays with the caller. If the refusal [waits](Refusal::waits), use [`Self::begin`].

@@ -113,6 +113,9 @@ impl Entry {
     pub(super) async fn access_in_transaction(&self, host: &dyn Host, pace: &Pace<'_>) -> Option<Access<'_>> {
         let mut writing = pin!(self.index.clone().write_owned());
         loop {
+            if let Some(index) = self.reserved.take() {
+                return Some(self.alone(index, host));
+            }
             let shared = self.readers.borrow().first().map(|reader| reader.index.clone());
             if let Some(index) = shared {
                 let reading = self.reading(index, host);

@@ -108,3 +108,14 @@ def test_a_transaction_on_two_databases_publishes_before_the_next_request(connec
         requests = multi(("SET", key, 1), ("PUBLISH", "news", "moved"), ("MOVE", key, 1))
         assert client.pipeline(*requests, ("PUBLISH", "news", "end"))[-2:] == [["OK", 1, 1], 1]
         assert [subscriber.reply()[2] for _ in range(2)] == ["moved", "end"]
+
+
+@pytest.mark.parametrize("selected", [0, 1])
+def test_no_later_request_overtakes_the_messages_of_a_script_on_copies(connect, selected):
+    first, second, subscriber = (connect(node) for node in range(3))
+    subscriber.call("SUBSCRIBE", "news")
+    script = """redis.call('INCR', 'n') redis.call('PUBLISH', 'news', 1) redis.call('PUBLISH', 'news', 2)
+        return redis.call('SELECT', ARGV[1])"""
+    for _ in range(30):
+        assert (first.call("EVAL", script, 0, selected), second.call("PUBLISH", "news", 3)) == ("OK", 1)
+        assert [subscriber.reply()[2] for _ in range(3)] == ["1", "2", "3"]

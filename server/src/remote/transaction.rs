@@ -21,7 +21,7 @@ use carousel_shard::distributed::{
 };
 use futures::FutureExt as _;
 use futures::channel::oneshot;
-use futures::future::{Either, select};
+use futures::future::{Either, OptionFuture, join, select};
 use futures::stream::{FuturesUnordered, StreamExt as _};
 
 use super::Proxy;
@@ -347,14 +347,23 @@ impl Proxy {
                     _ => unreachable!("a coordinator replies before it is done"),
                 }
             };
+            // With an unsharded database, no later request may overtake the messages. Each link keeps their order.
+            let is_ordered =
+                task.coordinator.commands().iter().any(|command| command.database.home().is_some());
+            let mut last_message = None;
             for message in tentative.messages.iter().filter(|_| matches!(outcome, Outcome::Executed(_))) {
-                super::nodes::publish_without_waiting(handle, message);
+                if is_ordered {
+                    last_message = Some(this.publish(message, None));
+                } else {
+                    super::nodes::publish_without_waiting(handle, message);
+                }
             }
             count_copies(handle, task.coordinator.commands(), task.coordinator.carried_bytes());
             let slots = notes.spent_ns.keys().copied().collect();
             let observed = notes.divide(task.coordinator.commands(), tentative.commands);
-            let _ = reply.send(Ended { outcome, aborts_exec: notes.aborts_exec, observed, slots });
-            this.drive(&mut task, &mut notes).await;
+            let ended = Ended { outcome, aborts_exec: notes.aborts_exec, observed, slots };
+            let answer = OptionFuture::from(last_message).map(|_| _ = reply.send(ended));
+            join(answer, this.drive(&mut task, &mut notes)).await;
         });
         outcome.await.unwrap_or_else(|_| Outcome::Unknown(SHUTTING_DOWN.into()).into())
     }

@@ -216,6 +216,9 @@ pub struct HealthReport {
     /// The client ports answer as one server.
     #[serde(default)]
     pub is_standalone: bool,
+    /// The running change of mode.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mode_change: Option<crate::mode_change::ChangeStatus>,
 }
 
 /// Part of [`HealthReport`]: the speed of a move, and its effect on clients.
@@ -255,6 +258,7 @@ impl From<StatusReport> for HealthReport {
             not_ready: None,
             move_pace: None,
             is_standalone: false,
+            mode_change: None,
         }
     }
 }
@@ -270,6 +274,15 @@ pub struct Databases {
     pub is_standalone: bool,
     /// Lines for the operator.
     pub notes: Vec<String>,
+    /// Databases take writes while they change their mode. That needs all nodes to be upgraded.
+    #[serde(default)]
+    pub changes_online: bool,
+    /// The running change of mode.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mode_change: Option<crate::mode_change::ChangeStatus>,
+    /// After a dry run, what the change would take.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub estimate: Option<crate::mode_change::ChangeEstimate>,
 }
 
 /// Part of [`Databases`].

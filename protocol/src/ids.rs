@@ -82,8 +82,9 @@ fn is_plain(key: &[u8]) -> bool {
     }
 }
 
+/// The part of a key that decides its slot: its hash tag, or else all of it.
 #[inline]
-fn hash_tag(key: &[u8]) -> &[u8] {
+pub fn hash_tag(key: &[u8]) -> &[u8] {
     if is_plain(key) { key } else { find_hash_tag(key) }
 }
 
@@ -98,9 +99,10 @@ fn find_hash_tag(key: &[u8]) -> &[u8] {
 
 /// The number of a database, which `SELECT` chooses: part of a key's identity.
 ///
-/// A request in an unsharded database also carries the slot of all its keys: see [`Self::with_home`].
+/// A request in a database that is not sharded also carries where its keys are: see [`Self::with_home`] and [`Self::with_frontier`].
+// From the lowest bits on, 16 each: the number, the home + 1 if it is unsharded, and the frontier and the home if it is mixed.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize)]
-pub struct Database(u32);
+pub struct Database(u64);
 
 impl Database {
     /// How many there can be; the setting `databases` says how many there are.
@@ -110,12 +112,12 @@ impl Database {
     pub const MAIN: Self = Self(0);
 
     /// Where the server keeps a slot's coordination state. No client can select it, and [`Self::new`] never returns it.
-    pub const RESERVED: Self = Self(Self::COUNT_MAX as u32);
+    pub const RESERVED: Self = Self(Self::COUNT_MAX as u64);
 
     /// The database of that number, or `None` where it is not below [`Self::COUNT_MAX`].
     #[inline]
     pub const fn new(raw: u16) -> Option<Self> {
-        if raw < Self::COUNT_MAX { Some(Self(raw as u32)) } else { None }
+        if raw < Self::COUNT_MAX { Some(Self(raw as u64)) } else { None }
     }
 
     /// The number.
@@ -146,7 +148,7 @@ impl Database {
     #[must_use]
     #[inline]
     pub fn with_home(self, home: Option<SlotId>) -> Self {
-        Self(u32::from(self.get()) | home.map_or(0, |slot| (u32::from(slot.get()) + 1) << 16))
+        Self(u64::from(self.get()) | home.map_or(0, |slot| (u64::from(slot.get()) + 1) << 16))
     }
 
     /// What [`Self::with_home`] has set.
@@ -155,17 +157,53 @@ impl Database {
         SlotId::new(((self.0 >> 16) as u16).wrapping_sub(1))
     }
 
+    /// The same number, with the layout that a change of mode has reached. Keys whose [`key_slot`] is below `frontier` are in that
+    /// slot, and all others are in `home`. So 0 means unsharded and [`SlotId::COUNT`] sharded. In between, the database is *mixed*.
+    #[must_use]
+    pub fn with_frontier(self, home: SlotId, frontier: u16) -> Self {
+        match frontier {
+            0 => self.with_home(Some(home)),
+            SlotId::COUNT.. => self.plain(),
+            _ => Self(self.plain().0 | u64::from(frontier) << 32 | u64::from(home.get()) << 48),
+        }
+    }
+
+    /// The home and the frontier of a mixed database. Its [`Self::home`] is `None`, because it has the rules of a sharded one.
+    #[inline]
+    pub fn mixed(self) -> Option<(SlotId, u16)> {
+        let frontier = (self.0 >> 32) as u16;
+        if frontier == 0 { None } else { Some((SlotId::new((self.0 >> 48) as u16)?, frontier)) }
+    }
+
+    /// Whether it is neither unsharded nor mixed.
+    #[inline]
+    pub const fn is_sharded(self) -> bool {
+        self.0 >> 16 == 0
+    }
+
+    /// The slot that has the keys whose [`key_slot`] is `natural`.
+    #[inline]
+    pub fn place(self, natural: SlotId) -> SlotId {
+        if self.is_sharded() {
+            return natural;
+        }
+        match self.mixed() {
+            Some((home, frontier)) if natural.get() >= frontier => home,
+            _ => self.home().unwrap_or(natural),
+        }
+    }
+
     /// The number alone, under which keys are stored.
     #[inline]
     #[must_use]
     pub const fn plain(self) -> Self {
-        Self(self.get() as u32)
+        Self(self.get() as u64)
     }
 
     /// The slot of a key in this database.
     #[inline]
     pub fn slot_of(self, key: &[u8]) -> SlotId {
-        self.home().unwrap_or_else(|| key_slot(key))
+        self.home().unwrap_or_else(|| self.place(key_slot(key)))
     }
 }
 

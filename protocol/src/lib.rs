@@ -8,6 +8,7 @@ pub mod command_table;
 pub mod feed;
 pub mod ids;
 mod key_crc;
+pub mod mode_change;
 pub mod resp;
 pub mod slot_map;
 pub mod text;

@@ -163,7 +163,7 @@ pub async fn create(target: &Target, args: &CreateArgs) -> Result<Verdict> {
     Ok(Verdict::Good)
 }
 
-/// Says what will stop working, and how long the writes of a node with keys will wait.
+/// Says what will stop working, and how long a node with keys takes to move them.
 async fn announce_standalone(target: &Target, args: &CreateArgs) -> Result<()> {
     let format = Format::of(args.json);
     format.text(mode::LOST_IN_STANDALONE);
@@ -172,7 +172,7 @@ async fn announce_standalone(target: &Target, args: &CreateArgs) -> Result<()> {
         let keys = keys_by_database(&info).iter().map(|(_, keys)| keys).sum();
         let bytes = info_field(&info, "used_memory_dataset").and_then(|bytes| bytes.parse().ok());
         if keys > 0 && info_field(&info, "carousel_cluster_id").is_none() {
-            format.text(format!("{node} has {}", database::expected_wait(keys, bytes.unwrap_or(0))));
+            format.text(format!("{node} has {}", database::expected_time(keys, bytes.unwrap_or(0), true)));
         }
     }
     Ok(())
@@ -203,7 +203,11 @@ pub async fn create_cluster(target: &Target, args: &CreateArgs) -> Result<Create
     };
     words.extend(options.iter().map(String::as_str));
     words.extend(nodes.iter().map(Address::as_str));
-    target.at(nodes[0].clone()).carousel(&words, timeout).await
+    let first = target.at(nodes[0].clone());
+    match args.standalone {
+        true => database::with_progress(&first, Format::of(args.json), first.carousel(&words, timeout)).await,
+        false => first.carousel(&words, timeout).await,
+    }
 }
 
 /// `cluster-admin add-node`.

@@ -4,7 +4,7 @@ use anyhow::Result;
 use clap::{Args, ValueEnum};
 
 use crate::connect::ask::Target;
-use crate::manage::database::{announce_wait, change, list};
+use crate::manage::database::{announce, change, list};
 use crate::{Format, Verdict};
 
 /// What works on a lone node or in a sharded cluster, and not in a standalone one.
@@ -21,15 +21,19 @@ Examples:
   cluster-admin mode standalone --dry-run
   cluster-admin mode standalone
 
-A switch changes all databases and keeps their keys. It needs all nodes, and memory for a second copy of the keys. Reads go on
-meanwhile, and writes wait. To change only some databases, use `database`.")]
+A switch changes all databases and keeps their keys. It moves them piece by piece while they serve, and needs all nodes.
+To change only some databases, use `database`. `database cancel` takes a running switch back.")]
 pub struct ModeArgs {
     /// The mode to switch to
     mode: Option<Mode>,
 
-    /// Only check that the switch can begin, and say for about how long writes would wait
+    /// Only check that the switch can begin, and say how much memory and time it takes
     #[arg(long, requires = "mode")]
     dry_run: bool,
+
+    /// Let a full cache evict keys to make room for each piece
+    #[arg(long, requires = "mode")]
+    evict: bool,
 
     /// One JSON document, for programs
     #[arg(long)]
@@ -55,8 +59,10 @@ pub async fn run(target: &Target, args: &ModeArgs) -> Result<Verdict> {
         if is_standalone != all.is_standalone {
             format.text(lost);
         }
-        announce_wait(&all, |one| one.slot.is_some() != is_standalone, format);
-        all = change(target, &[word.into()], args.dry_run, format).await?;
+        announce(&all, |one| one.slot.is_some() != is_standalone, format);
+        let mut words = vec![word.into()];
+        words.extend(args.evict.then(|| "EVICT".into()));
+        all = change(target, &words, args.dry_run, format).await?;
     }
     format.text(if all.is_standalone { "the cluster is standalone" } else { "the cluster is sharded" });
     for one in all.databases.iter().filter(|one| one.slot.is_some() != all.is_standalone) {

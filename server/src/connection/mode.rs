@@ -9,7 +9,7 @@ use carousel_protocol::resp::Argv;
 use super::multi::is_never_queued;
 use super::outbox::Outbox;
 use super::serve::{Connection, Pause};
-use crate::plan::waits_for_mode;
+use crate::plan::{holds_requests, waits_for_mode};
 
 impl Connection {
     /// Routes the selected database by the node's present map.
@@ -23,7 +23,7 @@ impl Connection {
         self.lacks_map = self.session.is_proxy()
             && !(map.joined() && map.registered)
             && (map.has_left() || node.cluster_stats.started_as_member() != Some(false));
-        self.mode_change = modes.is_changing().then(|| map.state.clone());
+        self.mode_change = holds_requests(modes).then(|| map.state.clone());
     }
 
     /// What a request must wait for while databases change their mode.

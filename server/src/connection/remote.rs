@@ -141,7 +141,9 @@ impl Connection {
         argv: Argv<'_>,
     ) -> Flow {
         match route(spec, argv, None, Caller { database: self.database, ..self.caller() }, &self.view) {
-            Plan::Data(Target::One(_, _, home)) if self.session.forwards && !self.multi.is_open() => {
+            Plan::Data(Target::One(_, Scope::Slot, home))
+                if self.session.forwards && !self.multi.is_open() =>
+            {
                 if self.session.write_quorum.is_some() {
                     self.admit_write_quorum(spec)?;
                 }

@@ -63,7 +63,7 @@ impl Connection {
 
     /// With `replica-read-only no`, the port takes a write if this node is the primary of all its keys.
     fn takes_write(&self, spec: &CommandSpec, argv: Argv<'_>) -> bool {
-        let mut slots = key_slots(spec, argv).map(|slot| self.database.home().unwrap_or(slot)).peekable();
+        let mut slots = key_slots(spec, argv).map(|slot| self.database.place(slot)).peekable();
         !self.handle.node.settings().replica_read_only
             && slots.peek().is_some()
             && slots.all(|slot| self.is_primary_of(slot))
@@ -74,7 +74,7 @@ impl Connection {
     }
 
     fn redirection_of_write(&self, slot: Option<SlotId>) -> Option<Refusal> {
-        let slot = slot.filter(|_| self.session.follows_redirections() && self.database.home().is_none())?;
+        let slot = slot.filter(|_| self.session.follows_redirections() && self.database.is_sharded())?;
         let (map, preferred) =
             (self.handle.node.map(), self.handle.node.settings().cluster_preferred_endpoint_type);
         Some(Refusal::Redirect(Redirection::new(slot, map.run_of(slot)?.primary(), &map.state, preferred)))

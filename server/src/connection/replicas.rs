@@ -111,6 +111,7 @@ impl Connection {
         {
             slots.extend(batch.commands.iter().flat_map(|(spec, argv)| key_slots(spec, *argv)));
         }
+        slots.iter_mut().for_each(|slot| *slot = command.database.place(*slot));
         if slots.is_empty() {
             slots.extend(SlotId::all());
         }

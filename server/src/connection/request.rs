@@ -129,7 +129,7 @@ impl Connection {
         } else {
             plan
         };
-        if self.database.home().is_some() && !self.session.is_proxy() && uses_database(spec, slot) {
+        if !self.database.is_sharded() && !self.session.is_proxy() && uses_database(spec, slot) {
             return self.run_unsharded_on_client_port(spec, argv);
         }
         if self.handle.is_in_cluster() && !self.session.is_proxy() && may_write(spec) {
@@ -398,7 +398,7 @@ impl Connection {
             return;
         }
         for slot in (from..window.len()).filter_map(|n| window.ahead(n).slot) {
-            let slot = self.database.home().unwrap_or(slot);
+            let slot = self.database.place(slot);
             self.handle
                 .visit(self.handle.owner(slot), move |core| core.peers().probe_ahead(now, slot, consistency));
         }

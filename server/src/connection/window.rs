@@ -190,7 +190,7 @@ impl Window {
     pub(super) fn prefetch(&mut self, input: &[u8], handle: &ShardHandle, database: Database) {
         if let [Ahead { spec: Some(spec), slot: Some(slot), .. }] = self.requests[..] {
             // With one request, deeper prefetching would only move the wait.
-            let slot = database.home().unwrap_or(slot);
+            let slot = database.place(slot);
             if let Some(shard) = handle.enter_if_free(handle.owner(slot)) {
                 shard.core.prefetch_slot(slot, database);
                 if shard.is_member() && may_write(spec) {
@@ -205,7 +205,7 @@ impl Window {
             if let Ahead { spec: Some(CommandSpec { place: Place::Key, .. }), slot: Some(slot), .. } =
                 *request
             {
-                shards[n] = handle.owner(database.home().unwrap_or(slot));
+                shards[n] = handle.owner(database.place(slot));
                 left |= 1 << n;
             }
         }
@@ -228,14 +228,10 @@ impl Window {
                     && let key = if is_script(spec) { 3 } else { spec.keys.first as usize }
                     && key < self.args[n].len()
                 {
-                    written[writes] = database.home().unwrap_or(slot);
+                    written[writes] = database.place(slot);
                     writes += usize::from(may_write(spec));
                     let argv = Argv::new(&input[start..end], &self.args[n]);
-                    self.keys.push(shard.core.tables.key_at(
-                        database.home().unwrap_or(slot),
-                        database,
-                        argv.get(key),
-                    ));
+                    self.keys.push(shard.core.tables.key_at(database.place(slot), database, argv.get(key)));
                 }
             }
             shard.core.prefetch(&self.keys);

@@ -21,6 +21,6 @@ pub(crate) fn admit_several(handle: &ShardHandle) -> Result<(), String> {
 pub(crate) fn crosses_databases(handle: &ShardHandle, (spec, argv, from): Seen<'_>) -> bool {
     named_destination(spec, argv).is_some_and(|(to, _)| {
         let to = handle.node.map().state.databases.route(to);
-        to != from && to.home().or(from.home()).is_some() && admit_several(handle).is_ok()
+        to != from && !(to.is_sharded() && from.is_sharded()) && admit_several(handle).is_ok()
     })
 }

@@ -15,7 +15,7 @@ use carousel_protocol::resp::number::parse_i64;
 use carousel_protocol::{Database, ShardId, SlotId, key_slot};
 use carousel_shard::command::{Caller, OwnedCommand, Scope};
 
-pub(crate) use self::mode_change::waits_for_mode;
+pub(crate) use self::mode_change::{holds_requests, waits_for_mode};
 pub(crate) use self::remote::Remote;
 
 pub(crate) const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
@@ -156,6 +156,25 @@ fn route_unsharded(
     }
 }
 
+/// Makes the plan of a sharded database one for a mixed database, where the keys of many slots are in the home.
+#[cold]
+fn place(plan: Plan, spec: &'static CommandSpec, argv: Argv<'_>, database: Database, view: &View) -> Plan {
+    let mut slots = spec.key_indices(argv).map(|index| database.slot_of(argv.get(index)));
+    let Some(slot) = slots.next().filter(|_| database.mixed().is_some() && spec.id != CommandId::ClusterScan)
+    else {
+        return plan;
+    };
+    let is_one_slot = slots.all(|other| other == slot) && !reads_unnamed_keys(spec, argv);
+    let target = if is_one_slot { Target::One(view.owner(slot), Scope::Slot, slot) } else { Target::Several };
+    match plan {
+        Plan::Data(_) | Plan::Copy(_) => Plan::Data(target),
+        Plan::Blocking(_) => Plan::Blocking(target),
+        Plan::Script(_) => Plan::Script(Some(slot)),
+        Plan::AnySlot(_) => Plan::AnySlot(slot),
+        other => other,
+    }
+}
+
 /// The routing half of [`plan`], for a command that has passed its checks.
 #[inline]
 pub(crate) fn route(
@@ -165,8 +184,12 @@ pub(crate) fn route(
     caller: Caller,
     view: &View,
 ) -> Plan {
-    let here = route_unsharded(spec, argv, caller.database, view)
-        .unwrap_or_else(|| route_sharded(spec, argv, slot, caller.only_shard, view));
+    let here = match caller.database.is_sharded() {
+        true => route_sharded(spec, argv, slot, caller.only_shard, view),
+        false => route_unsharded(spec, argv, caller.database, view).unwrap_or_else(|| {
+            place(route_sharded(spec, argv, slot, caller.only_shard, view), spec, argv, caller.database, view)
+        }),
+    };
     if view.is_proxy && named_destination(spec, argv).is_some() {
         // Its slots depend on the mode of the other database too.
         Plan::Remote(Remote::Atomic)

@@ -1,6 +1,6 @@
 //! Which requests wait while databases change their mode. They wait before they are planned, because the plan depends on the mode.
 
-use carousel_cluster::config::{DatabaseModes, RelocationStage};
+use carousel_cluster::config::{DatabaseModes, ModeChange, RelocationStage};
 use carousel_commands::data::exec::named_destination;
 use carousel_protocol::Database;
 use carousel_protocol::command_table::{CommandId, CommandSpec, Group};
@@ -15,18 +15,35 @@ pub(crate) fn waits_for_mode(
     spec: &CommandSpec,
     argv: Argv<'_>,
 ) -> bool {
+    let is_closed =
+        |database: Database| modes.closed.contains(&database.get()) || modes.is_paused(database.get());
     if matches!(spec.id, CommandId::FlushAll | CommandId::SwapDb) {
-        return !modes.closed.is_empty();
+        return holds_requests(modes);
     }
-    if named_destination(spec, argv).is_some_and(|(other, _)| modes.closed.contains(&other.get())) {
+    // A script of any database may select a paused one.
+    if is_script(spec) && modes.change.as_ref().is_some_and(ModeChange::is_paused) {
+        return true;
+    }
+    if named_destination(spec, argv).is_some_and(|(other, _)| is_closed(other)) {
         return true;
     }
     let uses_keys = uses_database(spec, first_slot(spec, argv))
         || spec.id.group() == Group::Search
         || matches!(spec.id, CommandId::DbSize | CommandId::Exec);
-    if !uses_keys || !modes.closed.contains(&database.get()) {
-        return false;
-    }
+    uses_keys
+        && is_closed(database)
+        && (modes.change.is_some() || waits_for_relocation(modes, database, spec))
+}
+
+/// Whether any request must wait.
+pub(crate) fn holds_requests(modes: &DatabaseModes) -> bool {
+    !modes.closed.is_empty()
+        || modes.relocation.is_some()
+        || modes.change.as_ref().is_some_and(ModeChange::is_paused)
+}
+
+/// A relocation takes long, so most reads go on.
+fn waits_for_relocation(modes: &DatabaseModes, database: Database, spec: &CommandSpec) -> bool {
     if may_write(spec) || modes.stage() == Some(RelocationStage::Switching) {
         return true;
     }

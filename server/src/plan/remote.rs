@@ -52,11 +52,11 @@ pub(super) fn route(
         {
             Some(Remote::Slot(slot))
         }
-        _ => route_other(plan, spec, argv),
+        _ => route_other(plan, spec, argv, database),
     }
 }
 
-fn route_other(plan: Plan, spec: &'static CommandSpec, argv: Argv<'_>) -> Option<Remote> {
+fn route_other(plan: Plan, spec: &'static CommandSpec, argv: Argv<'_>, database: Database) -> Option<Remote> {
     let is = |name: &str| argv.len() > 1 && argv.get(1).eq_ignore_ascii_case(name.as_bytes());
     Some(match spec.id {
         CommandId::Cluster | CommandId::ClusterScan => Remote::Refused(NO_CLUSTER),
@@ -70,7 +70,7 @@ fn route_other(plan: Plan, spec: &'static CommandSpec, argv: Argv<'_>) -> Option
             Remote::Refused(carousel_shard::sharding_error!(
                 "ERR on the proxy port, DEBUG takes the keys of one slot"
             )),
-            Remote::Slot,
+            |slot| Remote::Slot(database.place(slot)),
         ),
         CommandId::Publish | CommandId::SPublish => Remote::Publish,
         CommandId::PubSub if !is("HELP") => Remote::Nodes,

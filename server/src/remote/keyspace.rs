@@ -4,7 +4,9 @@
 use std::collections::BTreeMap;
 
 use carousel_cluster::SlotMask;
-use carousel_commands::{CommandError, draw, is_flush, parse_scan_cursor, scan_cursor_slot, slot_cursor};
+use carousel_commands::{
+    CommandError, draw, is_flush, parse_cluster_cursor, scan_cursor_home, scan_cursor_slot, slot_cursor,
+};
 use carousel_protocol::command_table::{CommandId, Merge};
 use carousel_protocol::resp::Version;
 use carousel_protocol::resp::number::parse_i64;
@@ -164,7 +166,7 @@ impl Proxy {
         listed: &SlotMask,
     ) -> Result<Vec<u8>, String> {
         let argv = command.argv();
-        let mut cursor = parse_scan_cursor(argv.get(1)).ok_or_else(|| CommandError::Cursor.to_string())?;
+        let mut cursor = parse_cluster_cursor(argv.get(1)).ok_or_else(|| CommandError::Cursor.to_string())?;
         let options: Vec<_> = argv.skip(2).iter().collect();
         let count = options.chunks_exact(2).rfind(|option| option[0].eq_ignore_ascii_case(b"COUNT"));
         let count = count.and_then(|option| parse_i64(option[1])).unwrap_or(10) as usize;
@@ -172,11 +174,19 @@ impl Proxy {
         // Past the last slot the cursor is 0, which ends the scan.
         let mut from = scan_cursor_slot(cursor);
         cursor = from.map_or(0, |_| cursor);
+        // In a mixed database, the slots below the frontier come first. The home then has all other keys.
+        let frontier = command.database.mixed().map_or(SlotId::COUNT, |(_, frontier)| frontier);
+        let home = scan_cursor_home(command.database, cursor).filter(|_| from.is_some());
         while let Some(first) = from {
-            let end = SlotId::COUNT.min(first.get().saturating_add(width));
+            let (asked, end) = match home {
+                Some(home) => (home.get()..home.get() + 1, SlotId::COUNT),
+                None => {
+                    let end = frontier.min(first.get().saturating_add(width));
+                    (first.get()..end, end)
+                }
+            };
             let (mut stop, mut found_keys) = (None::<u64>, Vec::new());
-            for (_, found) in self.ask_primaries(command, version, slots_in(first.get()..end, listed)).await?
-            {
+            for (_, found) in self.ask_primaries(command, version, slots_in(asked, listed)).await? {
                 match found {
                     Found::Reply(error) => return Ok(error.0),
                     Found::Scanned { keys, visited, cursor } => {
@@ -187,11 +197,11 @@ impl Proxy {
                 }
             }
             // What other shards have found beyond the first stop is left to the next call.
-            let last = stop.and_then(scan_cursor_slot);
+            let last = stop.and_then(scan_cursor_slot).filter(|_| home.is_none());
             keys.extend(found_keys.into_iter().filter(|key| last.is_none_or(|last| key_slot(key) <= last)));
             from = SlotId::new(end);
             cursor = stop.or(from.map(slot_cursor)).unwrap_or(0);
-            if stop.is_some() || visited_total >= count {
+            if stop.is_some() || visited_total >= count || end == frontier {
                 break;
             }
             width = width.saturating_mul(SCAN_SLOTS_GROWTH);

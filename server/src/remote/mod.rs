@@ -126,8 +126,8 @@ impl Proxy {
                         this.next_map.take();
                         duties.review(&this);
                     }
-                    ToProxy::Relocate(state, reply) => {
-                        current::spawn(async move { drop(reply.send(this.relocate(&state).await)) })
+                    ToProxy::ChangeMode(work, reply) => {
+                        current::spawn(async move { drop(reply.send(this.work_for_mode_change(work).await)) })
                     }
                     ToProxy::Recovery(mut recovery) => current::spawn(async move {
                         drop(this.drive(&mut recovery, &mut Default::default()).await)

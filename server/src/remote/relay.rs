@@ -49,11 +49,16 @@ pub(crate) fn describe<'a>(
 ) -> Result<(Reach, Traits), Cow<'static, str>> {
     let (mut slots, mut traits) = (watched.to_vec(), Traits::default());
     let (mut names_all_keys, mut has_script) = (true, false);
+    // The slots that the keys in mixed databases would have in sharded ones.
+    let mut natural_slots = Vec::new();
     for (spec, argv, database) in commands {
         let before = slots.len();
+        if database.mixed().is_some() {
+            natural_slots.extend(key_slots(spec, argv));
+        }
         match database.home() {
             Some(home) => slots.push(home),
-            None => slots.extend(key_slots(spec, argv)),
+            None => slots.extend(key_slots(spec, argv).map(|slot| database.place(slot))),
         }
         names_all_keys &= database.home().is_some() || !reads_unnamed_keys(spec, argv);
         names_all_keys &= !crosses_databases(handle, (spec, argv, database));
@@ -77,6 +82,10 @@ pub(crate) fn describe<'a>(
                 };
             }
         }
+    }
+    if has_script && let [first, others @ ..] = &natural_slots[..] {
+        // In the home of a mixed database, a script could meet a key that has left, after a write. On copies, it finds any key.
+        names_all_keys &= watched.is_empty() && others.iter().all(|slot| slot == first);
     }
     slots.dedup();
     Ok(match slots[..] {

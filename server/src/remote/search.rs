@@ -7,7 +7,6 @@ use carousel_admin::control_request::ControlRequest;
 use carousel_cluster::SlotMask;
 use carousel_cluster::config::IndexChange;
 use carousel_protocol::command_table::{CommandId, Flags};
-use carousel_protocol::key_slot;
 use carousel_protocol::resp::ReplyWriter;
 
 use carousel_search::limits::TIMEOUT_MS_DEFAULT;
@@ -144,8 +143,7 @@ impl Proxy {
             let calls = routes.slots_by_target().iter().filter_map(|(target, slots)| {
                 let (slots, fingerprint) =
                     (Some(slots.intersection(&open)).filter(|slots| !slots.is_empty())?, index.fingerprint);
-                let task =
-                    task.narrowed(|key| command.database.home().is_some() || slots.contains(key_slot(key)));
+                let task = task.narrowed(|key| slots.contains(command.database.slot_of(key)));
                 let search = Search { command: command.clone(), fingerprint, slots, task, timeout_ns };
                 Some(self.call_for(search.slots.first()?, *target, Call::Search(Box::new(search))))
             });

@@ -118,10 +118,16 @@ impl Host for SearchHost<'_> {
         is_free.then(|| read(core.tables.table(slot, database), core.tables.hasher())).is_some()
     }
 
-    fn has_strays(&self, database: Database) -> bool {
+    fn strays(&self, database: Database) -> Option<(Database, SlotMask)> {
         let shard = self.handle.enter_own();
-        let core = &shard.core;
-        core.tables.modes.is_frozen(database) && core.admit_database(database.plain(), false).is_ok()
+        let modes = &shard.core.tables.modes;
+        let slots = match modes.split_of(database) {
+            Some(split) if split.has_strays_at_home() => SlotMask::from_iter([split.home]),
+            Some(split) => split.piece().filter_map(SlotId::new).collect(),
+            None if modes.is_frozen(database) && modes.route(database).is_sharded() => SlotMask::all(),
+            None => return None,
+        };
+        Some((modes.route(database), slots))
     }
 
     fn used_slots(&self, database: Database) -> SlotMask {

@@ -129,7 +129,7 @@ impl ShardHandle {
                 self.indexes();
                 self.wake_waiting();
             }
-            ToShard::Relocate { state, reply } => self.tell_proxy(ToProxy::Relocate(state, reply)),
+            ToShard::ChangeMode(work, reply) => self.tell_proxy(ToProxy::ChangeMode(work, reply)),
             ToShard::ProxyLink { hello, stream } => self.tell_proxy(ToProxy::Link(hello, stream)),
             ToShard::Lease { version, until_ns } => {
                 self.enter_own().core.control().grant_lease(version, until_ns)

@@ -1,9 +1,7 @@
 //! The messages in a shard's mailbox.
 
-use std::sync::Arc;
-
-use carousel_cluster::config::ClusterState;
 use carousel_node::ToShard;
+use carousel_node::{ModeReply, ModeWork};
 use carousel_peer::hello::ShardLinkHello;
 use futures::channel::oneshot;
 
@@ -40,8 +38,8 @@ impl Message {
 pub(crate) enum ToProxy {
     /// See [`ToShard::ProxyLink`].
     Link(ShardLinkHello, carousel_tls::Socket),
-    /// See [`ToShard::Relocate`].
-    Relocate(Arc<ClusterState>, oneshot::Sender<Result<(), String>>),
+    /// See [`ToShard::ChangeMode`].
+    ChangeMode(ModeWork, ModeReply),
     /// The node has published another map.
     NewMap,
     /// A transaction across nodes is overdue.

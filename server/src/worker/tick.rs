@@ -62,6 +62,7 @@ impl ShardGuard<'_> {
         self.tick_replication(now);
         self.core.upkeep().tick_flushes(now);
         self.core.upkeep().end_idle_slot_reads(now);
+        self.core.upkeep().tick_mode_change(now);
         self.core.upkeep().tick_feed(handle.now());
         self.core.upkeep().expire_offers();
         self.core.upkeep().tick_receipts(handle.now());

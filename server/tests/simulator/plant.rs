@@ -123,6 +123,14 @@ impl Plant {
                 | Bug::CheckpointUnsynced
                 | Bug::LongLease,
             ) => unreachable!("it is planted in real nodes"),
+            Self::Core(
+                Bug::RenameMissesPiece
+                | Bug::StraysAreKeys
+                | Bug::SwitchPastHeldKeys
+                | Bug::SwitchPastFailover
+                | Bug::WritePastFreeze
+                | Bug::LateWriteIsApplied,
+            ) => unreachable!("the shard's tests of a change of mode plant it"),
             Self::RestartReusesEpoch => &[(Kill, 10)],
             // The lease must outlast the 300 ms for which a recovery waits for a late report anyway.
             Self::Core(Bug::NoLeaseWait) => {

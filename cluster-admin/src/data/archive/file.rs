@@ -18,6 +18,8 @@ const START: u8 = 1;
 const CHANGES: u8 = 2;
 const MOMENT: u8 = 3;
 const END: u8 = 4;
+/// A kind of its own, so that an older version does not restore the strays.
+const MOMENT_IN_CHANGE: u8 = 5;
 /// A frame begins with its checksum, its kind and its length.
 const FRAME_HEAD_BYTES: usize = 13;
 /// A frame of changes is written when it has this many bytes.
@@ -77,7 +79,12 @@ impl Writer {
     pub(super) fn add_moment(&mut self, moment: &Moment) -> Result<()> {
         self.write_changes()?;
         let changed = Some(&moment.definitions).filter(|new| Some(*new) != self.definitions.as_ref());
-        self.write_frame(MOMENT, &postcard::to_stdvec(&(moment.unix_ms, changed))?)?;
+        match &moment.change {
+            None => self.write_frame(MOMENT, &postcard::to_stdvec(&(moment.unix_ms, changed))?)?,
+            Some(change) => {
+                self.write_frame(MOMENT_IN_CHANGE, &postcard::to_stdvec(&(moment.unix_ms, changed, change))?)?
+            }
+        }
         self.definitions = changed.cloned().or(self.definitions.take());
         Ok(())
     }
@@ -177,9 +184,11 @@ impl Reader {
                         }
                     }
                 }
-                MOMENT => {
-                    let (unix_ms, changed): (u64, Option<_>) =
-                        postcard::from_bytes(&payload).map_err(|_| malformed())?;
+                MOMENT | MOMENT_IN_CHANGE => {
+                    let ((unix_ms, changed), rest): ((u64, Option<_>), _) =
+                        postcard::take_from_bytes(&payload).map_err(|_| malformed())?;
+                    let change = (kind == MOMENT_IN_CHANGE).then(|| postcard::from_bytes(rest));
+                    self.moment.change = change.transpose().map_err(|_| malformed())?;
                     self.moment.unix_ms = unix_ms;
                     changed.into_iter().for_each(|definitions| self.moment.definitions = definitions);
                     return Ok(Some(unix_ms));

@@ -97,7 +97,7 @@ enum Cutting {
     /// No record is passed on meanwhile.
     Asking(LocalBoxFuture<'static, Result<Moment, FeedError>>),
     /// With the number of slots that have not reached it, and when that last changed.
-    Reaching(Moment, usize, Instant),
+    Reaching(Box<Moment>, usize, Instant),
 }
 
 /// See the module.
@@ -161,6 +161,11 @@ impl Capture {
             held,
             restarts: 0,
         })
+    }
+
+    /// From now on it takes no moment while the source changes a database's mode.
+    pub fn skip_mode_changes(&self) {
+        self.cutter.knows_strays.set(false);
     }
 
     /// What the source says of itself. `None` without a feed.
@@ -319,7 +324,7 @@ impl Capture {
         self.attempts.fill(0);
         self.has_gap = false;
         self.held = Some((moment.source.clone(), moment.positions.clone()));
-        Ok(moment)
+        Ok(*moment)
     }
 
     fn sequencer_has_events(&self) -> bool {
@@ -341,11 +346,11 @@ impl Capture {
 
     fn take_cut(&mut self, moment: Result<Moment, FeedError>, trouble: &mut Trouble) -> Result<Cutting> {
         match (moment, &mut self.feed) {
-            (Ok(moment), None) => return Ok(Cutting::Reaching(moment, 0, Instant::now())),
+            (Ok(moment), None) => return Ok(Cutting::Reaching(Box::new(moment), 0, Instant::now())),
             (Ok(moment), Some(feed)) if moment.source == feed.sources().id => {
                 feed.sequencer.set_limit(Some(moment.positions.clone()));
                 feed.hurry();
-                return Ok(Cutting::Reaching(moment, 0, Instant::now()));
+                return Ok(Cutting::Reaching(Box::new(moment), 0, Instant::now()));
             }
             (Ok(_), _) => {
                 self.cutter.use_next_node();

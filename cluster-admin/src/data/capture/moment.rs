@@ -9,6 +9,7 @@ use carousel_client::{Address, Reply};
 use carousel_protocol::SlotId;
 use carousel_protocol::admin::StoredIndex;
 use carousel_protocol::feed::{Cut, Positions};
+use carousel_protocol::mode_change::{ChangeLayout, CutWithLayout, FollowedLayout};
 use serde::{Deserialize, Serialize};
 
 use super::Purpose;
@@ -26,6 +27,8 @@ pub struct Moment {
     pub positions: Positions,
     /// What is not in the slots.
     pub definitions: Definitions,
+    /// The change of mode that was running. The slots then have strays, which are no part of their databases.
+    pub change: Option<ChangeLayout>,
 }
 
 /// What a cluster stores outside its slots. Archives hold it, encoded with postcard.
@@ -50,6 +53,8 @@ pub(super) struct Cutter {
     link: RefCell<Option<Link>>,
     failures: Cell<usize>,
     wants_users: Cell<bool>,
+    /// It asks for cuts during a change of mode too.
+    pub(super) knows_strays: Cell<bool>,
     /// See [`super::Capture::note_stored`].
     pub(super) stored_unix_ms: Cell<u64>,
 }
@@ -64,6 +69,8 @@ impl Cutter {
             link,
             failures: Cell::new(0),
             wants_users,
+            // A bridge sends a whole database again when its layout changes, so it waits for the last piece.
+            knows_strays: Cell::new(purpose != Purpose::Bridge),
             stored_unix_ms: Cell::new(0),
         }
     }
@@ -90,26 +97,37 @@ impl Cutter {
             Purpose::Standby => &[b"CAROUSEL", b"CUT", b"STANDBY", stored.as_bytes()],
             Purpose::Backup(_) | Purpose::EachSlot(_) | Purpose::Bridge => &[b"CAROUSEL", b"CUT"],
         };
-        let cut = async {
+        let cut = async |words: &[&[u8]]| {
             if !has_cut {
-                return Ok(Cut { unix_ms: unix_ms(), ..Cut::default() });
+                return Ok(CutWithLayout { cut: Cut { unix_ms: unix_ms(), ..Cut::default() }, change: None });
             }
             let reply = link.call(words).await?;
-            reply
-                .as_bytes()
-                .and_then(|json| serde_json::from_slice(json).ok())
-                .ok_or_else(|| link.not_understood())
+            let parse = |json: &[u8]| {
+                let FollowedLayout { change, .. } = serde_json::from_slice(json).ok()?;
+                Some(CutWithLayout { cut: serde_json::from_slice(json).ok()?, change })
+            };
+            reply.as_bytes().and_then(parse).ok_or_else(|| link.not_understood())
         };
         // In this order on one connection, so the others are read right after the cut.
-        let (cut, libraries, users, indexes) =
-            futures::join!(cut, link.call(&[b"FUNCTION", b"DUMP"]), self.users(link), indexes(link));
-        let Cut { id, unix_ms, positions, settings, homes } = cut?;
+        let ask = async |words: &[&[u8]]| {
+            futures::join!(cut(words), link.call(&[b"FUNCTION", b"DUMP"]), self.users(link), indexes(link))
+        };
+        let with_layout = match self.knows_strays.get() {
+            true => Some(ask(&[words, &[b"LAYOUT"]].concat()).await),
+            false => None,
+        };
+        let (cut, libraries, users, indexes) = match with_layout {
+            // Version 0.3.0 does not know `LAYOUT`. The node may be upgraded, so the next cut asks again.
+            None | Some((Err(FeedError::Unsupported(_) | FeedError::Refused(_)), ..)) => ask(words).await,
+            Some(answers) => answers,
+        };
+        let CutWithLayout { cut: Cut { id, unix_ms, positions, settings, homes }, change } = cut?;
         let positions = Positions::from_text(&positions).filter(|all| all.has_all() == has_cut);
         let (Reply::Bulk(libraries), Some(positions)) = (libraries?, positions) else {
             return Err(link.not_understood());
         };
         let definitions = Definitions { libraries, users: users?, settings, homes, indexes: indexes? };
-        Ok(Moment { source: id, unix_ms, positions, definitions })
+        Ok(Moment { source: id, unix_ms, positions, definitions, change })
     }
 
     async fn users(&self, link: &Link) -> Result<Option<Vec<Vec<u8>>>, FeedError> {

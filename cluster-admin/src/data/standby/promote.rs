@@ -110,6 +110,7 @@ pub(super) async fn promote(standby: &Cluster, args: &StandbyArgs, format: Forma
         bail!(NO_MOMENT);
     }
     (writer.note.is_promoted, writer.note.positions) = (true, String::new());
+    writer.note.layout = None;
     writer.commit().await?;
     writer.slots.open().await.context("some slots still refuse writes: run this command again")?;
     // A standby takes the modes of its source's databases, and may have no port that serves them.

@@ -3,6 +3,7 @@
 use anyhow::{Context as _, Result, anyhow};
 use carousel_client::Reply;
 use carousel_protocol::SlotId;
+use carousel_protocol::mode_change::FollowedLayout;
 use futures::future::try_join_all;
 use serde::{Deserialize, Serialize};
 
@@ -44,6 +45,9 @@ pub(super) struct Note {
     /// If it was promoted with all writes of its source: the batch that has stopped the source.
     #[serde(default)]
     pub(super) switched_at: Option<u64>,
+    /// Where the keys of its last whole moment are. The standby's cluster is told after the batch, so the next writer repeats that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) layout: Option<FollowedLayout>,
 }
 
 pub(super) struct Head {

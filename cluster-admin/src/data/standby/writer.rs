@@ -6,7 +6,9 @@ use std::time::Duration;
 use anyhow::{Result, bail};
 use carousel_client::Reply;
 use carousel_commands::{Effect, EffectsBuf, append_payload};
+use carousel_protocol::admin::Databases;
 use carousel_protocol::feed::{Positions, Sources};
+use carousel_protocol::mode_change::{ChangeLayout, FollowedLayout};
 use carousel_protocol::{Database, SlotId};
 
 use super::Cluster;
@@ -36,6 +38,12 @@ pub(super) async fn has_no_modes(standby: &Destination) -> Result<bool> {
     Ok(standby.is_lone() && is_refused(standby.call(&[b"CAROUSEL", b"DATABASE"]).await?))
 }
 
+/// The standby's databases. A lone node, or a user without the right, gets the default.
+async fn databases_of(standby: &Destination) -> Result<Databases> {
+    let reply = standby.call(&[b"CAROUSEL", b"DATABASE"]).await?;
+    Ok(reply.as_bytes().and_then(|json| serde_json::from_slice(json).ok()).unwrap_or_default())
+}
+
 /// What [`Writer::apply`] has reached.
 pub(super) enum Applied {
     Moment,
@@ -63,7 +71,10 @@ pub(super) struct Writer {
     /// The slots of the next batch with their numbers of parts, and its size.
     staged: BTreeMap<SlotId, u64>,
     staged_bytes: usize,
-    homes: BTreeMap<u16, SlotId>,
+    /// The one that the standby's cluster has.
+    layout: FollowedLayout,
+    /// It can take any layout of its source with its keys in place. That needs a cluster whose nodes are all upgraded.
+    takes_layouts: bool,
 }
 
 impl Writer {
@@ -78,9 +89,32 @@ impl Writer {
         {
             note.moment_ms = None;
         }
-        let (applied, homes) =
-            (applied.into_iter().map(Option::unwrap_or_default).collect(), own.homes.clone());
-        Ok(Self { slots, note, batch: head.fence, applied, staged: BTreeMap::new(), staged_bytes: 0, homes })
+        let Databases { changes_online, mode_change, .. } = databases_of(&slots.destination).await?;
+        let mut writer = Self {
+            takes_layouts: changes_online,
+            slots,
+            note,
+            batch: head.fence,
+            applied: applied.into_iter().map(Option::unwrap_or_default).collect(),
+            staged: BTreeMap::new(),
+            staged_bytes: 0,
+            // A change of the standby's own differs from every layout of the source.
+            layout: FollowedLayout {
+                homes: own.homes.clone(),
+                change: mode_change.map(|_| ChangeLayout::default()),
+            },
+        };
+        writer.follow_layout().await.map(|()| writer)
+    }
+
+    /// Gives the standby's cluster the layout of the note.
+    async fn follow_layout(&mut self) -> Result<()> {
+        if let Some(layout) = &self.note.layout {
+            let json = serde_json::to_vec(layout)?;
+            self.call("the source's database modes", &[b"CAROUSEL", b"DATABASE", b"FOLLOW", &json]).await?;
+            self.layout = layout.clone();
+        }
+        Ok(())
     }
 
     /// Drops what a failed attempt has staged, and reads the note again.
@@ -107,6 +141,9 @@ impl Writer {
         capture.held = Positions::from_text(&self.note.positions)
             .filter(Positions::has_all)
             .map(|all| (self.note.source.clone(), all));
+        if !self.takes_layouts {
+            capture.skip_mode_changes();
+        }
         capture.check().await?;
         Ok(capture)
     }
@@ -135,7 +172,8 @@ impl Writer {
         (standby, source): (&Cluster, &Cluster),
     ) -> Result<Applied> {
         let definitions = &moment.definitions;
-        if definitions.homes != self.homes && !self.change_modes(moment).await? {
+        if !self.takes_layouts && definitions.homes != self.layout.homes && !self.change_modes(moment).await?
+        {
             return Ok(Applied::NeedsCopy("a database of the source has changed its mode"));
         }
         if !self.apply_keys(read, moment, (standby, source)).await? {
@@ -271,7 +309,14 @@ impl Writer {
     async fn commit_towards(&mut self, moment: &Moment, moment_ms: Option<u64>) -> Result<()> {
         let (source, positions) = (moment.source.clone(), moment.positions.to_text());
         self.note = Note { source, positions, moment_ms, stopped: None, ..std::mem::take(&mut self.note) };
-        self.commit().await
+        let layout =
+            FollowedLayout { homes: moment.definitions.homes.clone(), change: moment.change.clone() };
+        if moment_ms.is_none() || layout == self.layout {
+            return self.commit().await;
+        }
+        self.note.layout = Some(layout);
+        self.commit().await?;
+        self.follow_layout().await
     }
 
     /// `share` begins with whether the slot is emptied first. If the batch has the slot already, the effects are appended.
@@ -293,7 +338,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Gives the databases the source's modes and slots. Returns false if one had to be emptied for that.
+    /// Gives the databases of a standby that takes no layouts the source's modes and slots. Returns false if one had to be emptied for that.
     async fn change_modes(&mut self, moment: &Moment) -> Result<bool> {
         let homes = &moment.definitions.homes;
         if has_no_modes(&self.slots.destination).await? {
@@ -309,7 +354,7 @@ impl Writer {
             .filter_map(|number| u16::try_from(number).ok())
         {
             if let Some(database) =
-                Database::new(number).filter(|_| homes.get(&number) != self.homes.get(&number))
+                Database::new(number).filter(|_| homes.get(&number) != self.layout.homes.get(&number))
             {
                 clear.push(database, &Effect::Clear);
             }
@@ -324,8 +369,13 @@ impl Writer {
         } else {
             self.commit_towards(moment, None).await?
         }
-        let sharded =
-            self.homes.keys().filter(|number| !homes.contains_key(number)).map(u16::to_string).collect();
+        let sharded = self
+            .layout
+            .homes
+            .keys()
+            .filter(|number| !homes.contains_key(number))
+            .map(u16::to_string)
+            .collect();
         let unsharded = homes.iter().map(|(number, slot)| format!("{number}:{slot}")).collect();
         for (mode, words) in [("SHARD", sharded), ("UNSHARD", unsharded)] as [(&str, Vec<String>); 2] {
             let args = ["CAROUSEL", "DATABASE", mode].into_iter().chain(words.iter().map(String::as_str));
@@ -334,7 +384,7 @@ impl Writer {
                     .await?;
             }
         }
-        self.homes.clone_from(homes);
+        self.layout.homes.clone_from(homes);
         Ok(share == [0])
     }
 

@@ -28,9 +28,7 @@ pub(super) fn ping(argv: Argv<'_>, session: &Session, reply: &mut ReplyWriter<'_
 
 pub(super) fn select(argv: Argv<'_>, session: &mut Session, node: &NodeView, reply: &mut ReplyWriter<'_>) {
     let is_refused = |database: Database| {
-        !session.is_proxy()
-            && !session.forwards
-            && node.map().state.databases.route(database).home().is_some()
+        !session.is_proxy() && !session.forwards && !node.map().state.databases.route(database).is_sharded()
     };
     match database_of(argv.get(1), node.settings().databases) {
         Ok(database) if is_refused(database) => {

@@ -15,6 +15,7 @@ pub mod limits;
 pub mod measured;
 pub mod moves;
 pub mod pairs;
+pub mod pieces;
 pub mod pinned;
 pub mod placement;
 pub mod planted;

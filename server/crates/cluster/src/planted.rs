@@ -96,6 +96,18 @@ pub enum Bug {
     CheckpointUnsynced,
     /// A shard uses its lease for seconds after its end.
     LongLease,
+    /// A change of mode does not copy a key again that is renamed into the piece.
+    RenameMissesPiece,
+    /// The strays of a change of mode are listed, counted, expired and evicted like other keys.
+    StraysAreKeys,
+    /// A piece is switched although a transaction holds some of its keys.
+    SwitchPastHeldKeys,
+    /// A piece is switched although a slot has changed its primary since the copy began.
+    SwitchPastFailover,
+    /// A shard takes writes to a frozen database.
+    WritePastFreeze,
+    /// A shard applies a write of a change of mode again when it is repeated, or belongs to an earlier attempt.
+    LateWriteIsApplied,
 }
 
 #[cfg(feature = "planted")]

@@ -26,7 +26,10 @@ pub use data::coordination::any_slot::{
 pub use data::coordination::backup::{
     KeyRole, REVISION_FLOOR_MAX, backup_subject, key_role, raise_revision, revision_of, role_subject,
 };
-pub use data::coordination::relocation::{copy_version, drop_version};
+pub use data::coordination::relocation::{
+    copy_version, drop_version, is_stray_session, obstacle_of_session, owner_of_item, prepare_for_items,
+    push_item_effect,
+};
 pub use data::coordination::{
     CoordinationWait, Forgotten, HistoryExtent, condition_holds, drop_oldest_events, end_session,
     forget_planted, history_extent, loss_epoch_of, reply_still_waiting, reset_after_loss, sessions_of,
@@ -38,7 +41,8 @@ pub use data::exec::{Exec, LogRoom, execute};
 pub use data::hyperloglog::exercise_hyperloglog;
 pub use data::migrate::Migration;
 pub use data::scan::{
-    has_foreign_cursor, parse_scan_cursor, scan_cursor_shard, scan_cursor_slot, scan_slots, slot_cursor,
+    has_foreign_cursor, parse_cluster_cursor, parse_scan_cursor, scan_cursor_home, scan_cursor_shard,
+    scan_cursor_slot, scan_slots, slot_cursor,
 };
 pub use data::sort::{looked_up_keys, looks_up_keys};
 pub use data::stream::SplitRead;
@@ -69,5 +73,6 @@ pub use keyspace::expire::{ExpireCycle, Expired};
 pub use keyspace::local_slots::LocalSlots;
 pub use keyspace::sampler::{Sampler, Samples, SlotMeter};
 pub use keyspace::stream_pieces::StreamPosition;
+pub use keyspace::tables::strays::{store_stray_count, stray_count_subject};
 pub use keyspace::tables::{Changed, KeyAt, KeyCounters, Lent, Prefix, Tables};
 pub use now::Now;

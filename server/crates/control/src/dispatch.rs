@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use carousel_admin::control_request::ControlRequest;
-use carousel_cluster::config::{ClusterState, ConfigCommand, ConfigReply};
+use carousel_cluster::config::{ClusterState, ConfigCommand, ConfigReply, ModeChange};
 use serde::Serialize;
 
 use crate::error::{RequestError, Result};
@@ -53,12 +53,18 @@ impl Control {
             }
             ControlRequest::RecoverConfig { dry_run } => json(self.recover_config(dry_run).await?),
             ControlRequest::Settings(edits) => json(self.change_settings(edits).await?),
-            ControlRequest::Databases { wanted, dry_run } => {
-                json(Box::pin(self.databases(wanted, dry_run)).await?)
+            ControlRequest::Databases { wanted, may_evict, dry_run } => {
+                json(Box::pin(self.databases(wanted, may_evict, dry_run)).await?)
             }
+            ControlRequest::ModeChange => {
+                json(self.cluster()?.databases.change.as_ref().map(ModeChange::status))
+            }
+            ControlRequest::CancelModeChange => json(Box::pin(self.cancel_mode_change()).await?),
+            ControlRequest::FollowModes(layout) => json(Box::pin(self.follow_source_modes(*layout)).await?),
             ControlRequest::Indexes(change) => Box::pin(self.change_indexes(change)).await,
             ControlRequest::FeedSources => json(self.feed_sources()?),
-            ControlRequest::Cut(reached) => json(Box::pin(self.cut(reached)).await?),
+            ControlRequest::Cut(reached) => json(Box::pin(self.cut(reached, false)).await?),
+            ControlRequest::CutWithLayout(reached) => json(Box::pin(self.cut(reached, true)).await?),
             ControlRequest::Status => json(self.status().await),
             ControlRequest::Activity => json(self.activity().await),
             ControlRequest::Probe => json(self.probe_here().await),

@@ -14,6 +14,7 @@ mod error;
 mod healing;
 mod listen;
 mod membership;
+mod mode_change;
 mod node_rpc;
 mod persistence;
 mod platform;

@@ -24,7 +24,6 @@ use tokio::sync::mpsc;
 use crate::controller::Input;
 use crate::healing::witnesses::{LogEnds, Witness};
 use crate::pubsub::{Chunk, Receiver};
-use crate::relocation::space::FreeSpace;
 use crate::report::activity::{Activity, activity_here};
 use crate::report::usage::{Answer, Question, Usage};
 
@@ -87,10 +86,10 @@ pub enum NodeRequest {
     LastLogEnds,
     /// How fast is your part of the running move?
     MoveFigures,
-    /// Do your part of a change of mode.
+    /// Do your part of a relocation.
     Relocation(crate::relocation::member::Question),
-    /// How much memory and disk space does your machine have left?
-    FreeSpace,
+    /// Do your part of a change of mode.
+    ModeChange(crate::mode_change::member::Question),
     /// Note these counts of my subscribers.
     Subscriptions(carousel_node::clients::pubsub::Update),
     /// Do your part of a `CONFIG` command for all nodes.
@@ -142,8 +141,8 @@ pub enum NodeReply {
     MoveFigures(MoveFigures),
     /// To [`NodeRequest::Relocation`]; `None` if the node could not do it.
     Relocation(Option<carousel_shard::relocation::Coordination>),
-    /// To [`NodeRequest::FreeSpace`].
-    FreeSpace(FreeSpace),
+    /// To [`NodeRequest::ModeChange`]; `None` if the node could not do it.
+    ModeChange(Option<crate::mode_change::member::Answer>),
     /// To [`NodeRequest::Scope`]: yes, or an error reply.
     Scope(Result<(), String>),
 }
@@ -221,7 +220,9 @@ pub(super) fn node_handler(
                 Ok(NodeRequest::Relocation(question)) => {
                     NodeReply::Relocation(crate::relocation::member::answer(view, shards, question).await)
                 }
-                Ok(NodeRequest::FreeSpace) => NodeReply::FreeSpace(FreeSpace::here(view)),
+                Ok(NodeRequest::ModeChange(question)) => {
+                    NodeReply::ModeChange(crate::mode_change::member::answer(view, shards, question).await)
+                }
                 Ok(NodeRequest::Scope(question)) => {
                     NodeReply::Scope(crate::catalog::scope::answer(view, question).await)
                 }

@@ -171,7 +171,7 @@ impl Publisher {
                 false => Note::Standalone.remove(dir),
             }
         }
-        if modes.homes != before.state.databases.homes {
+        if modes.not_sharded() != before.state.databases.not_sharded() {
             // Cached keys are tracked by their slots.
             self.view.tracking.invalidate_all();
         }

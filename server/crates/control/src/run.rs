@@ -270,6 +270,8 @@ async fn run_until_stopped(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDi
     tokio::spawn(control.usage.clone().run());
     tokio::spawn(control.clone().merge_indexes_when_member());
     tokio::spawn(control.clone().open_abandoned_databases());
+    tokio::spawn(crate::mode_change::drive(control.clone()));
+    tokio::spawn(crate::mode_change::end_long_pauses(control.clone()));
     tokio::spawn(crate::relocation::end_abandoned(control.clone()));
     tokio::spawn(crate::listen::service_ports::publish(control.clone()));
     tokio::spawn(control.clone().note_own_address());

@@ -32,5 +32,5 @@ pub use map_view::{Coverage, MapView, PrimaryRange};
 pub use published::Published;
 pub use readiness::Unfit;
 pub use role::Role;
-pub use to_shard::{OpenLog, ShardSender, ToShard};
+pub use to_shard::{ModeReply, ModeWork, OpenLog, ShardSender, ToShard};
 pub use view::*;

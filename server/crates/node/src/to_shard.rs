@@ -4,11 +4,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use carousel_cluster::SlotMask;
 use carousel_cluster::config::ClusterState;
 use carousel_cluster::controller::SealReply;
 use carousel_peer::dial::Dialer;
 use carousel_peer::hello::ShardLinkHello;
 use carousel_protocol::{Epoch, Incarnation, NodeId, SlotId};
+use carousel_shard::mode_change::{Progress, Round};
 use carousel_shard::{Reservation, Shard};
 use carousel_wal::{DiskStorage, Log, LogPosition, LogReport, SyncError};
 use futures::channel::oneshot;
@@ -16,6 +18,19 @@ use futures::channel::oneshot;
 use super::checkpoint_request::CheckpointRequest;
 use crate::clients::ClientAddr;
 use crate::clients::places::ClientPlace;
+
+/// See [`ToShard::ChangeMode`].
+pub enum ModeWork {
+    /// Send these steps to their slots.
+    Send(Round),
+    /// Wait until all replicas of these slots have what their primaries have now.
+    AwaitReplicas(Box<SlotMask>),
+    /// Copy or sweep the keys of this state's relocation.
+    Relocate(Arc<ClusterState>),
+}
+
+/// Gets the answers to the steps, if there are any. An error is the text of a reply.
+pub type ModeReply = oneshot::Sender<Result<Vec<(SlotId, Progress)>, String>>;
 
 /// A log to append to, and what was found in it.
 pub type OpenLog = (Log<DiskStorage>, LogReport);
@@ -62,13 +77,8 @@ pub enum ToShard {
         /// Its socket.
         stream: carousel_tls::Socket,
     },
-    /// Copy or sweep the keys of this state's relocation, on all nodes.
-    Relocate {
-        /// The state.
-        state: Arc<ClusterState>,
-        /// Gets the outcome. An error is the text of a reply.
-        reply: oneshot::Sender<Result<(), String>>,
-    },
+    /// Work on all nodes for a change of mode. A shard's thread does it, because it has links to all primaries.
+    ChangeMode(ModeWork, ModeReply),
     /// The agreed state has changed.
     Map {
         /// The state.

@@ -44,7 +44,7 @@ pub struct Routes {
     pub has_old_peers: bool,
     /// All nodes support [`Feature::OneServer`].
     pub is_one_server: bool,
-    /// The unsharded databases in the order of their numbers, if all nodes support [`Feature::SeveralDatabases`].
+    /// The unsharded and mixed databases in the order of their numbers, if all nodes support [`Feature::SeveralDatabases`].
     pub unsharded: Option<Vec<Database>>,
     /// The state that they are from, if writes leave receipts.
     pub receipts_by: Option<Arc<ClusterState>>,
@@ -74,14 +74,12 @@ impl Routes {
         unreachable: &BTreeSet<NodeId>,
     ) -> Self {
         let has_receipts = state.members.len() > 1 && state.supports(Feature::Receipts);
-        let unsharded = state.databases.homes.keys().filter_map(|number| Database::new(*number));
-        let unsharded = unsharded.map(|database| state.databases.route(database));
         let mut routes = Self {
             nodes: vec![Err("it has no primary".into())],
             reads_across: state.supports(Feature::ReadsAcross),
             has_old_peers: !state.supports(Feature::Relay),
             is_one_server: state.supports(Feature::OneServer),
-            unsharded: state.supports(Feature::SeveralDatabases).then(|| unsharded.collect()),
+            unsharded: state.supports(Feature::SeveralDatabases).then(|| state.databases.not_sharded()),
             receipts_by: has_receipts.then(|| state.clone()),
             ..Self::alone(shard_count)
         };

@@ -4,8 +4,9 @@
 //! |---|---|---|---|---|
 //! | 2 | slot | | 1 | [`Status`] |
 //! | 2 | database | | 4 | length |
-//! | 1 | 1: RESP3; 2: counts as a use; 4: unsharded; 8: has options; 16: has a W; 32: has marks | | | the reply, or the text of a refusal |
+//! | 1 | 1: RESP3; 2: counts as a use; 4: unsharded; 8: has options; 16: has a W; 32: has marks; 64: mixed | | | the reply, or the text of a refusal |
 //! | 0 or 1 | the client's own W | | | |
+//! | 0 or 4 | the home and the frontier of a mixed database | | | |
 //! | 4 | number of arguments | | | |
 //! | 4 each | their lengths; then their bytes | | | |
 //!
@@ -29,6 +30,7 @@ const UNSHARDED: u8 = 4;
 const HAS_OPTIONS: u8 = 8;
 const HAS_WRITE_QUORUM: u8 = 16;
 const HAS_MARKS: u8 = 32;
+const MIXED: u8 = 64;
 pub(crate) const RESULT_HEADER_BYTES: usize = 5;
 
 /// Requests of one client for one shard.
@@ -93,12 +95,16 @@ pub fn encode(out: &mut Vec<u8>, request: Request<'_>, write_quorum: Option<u8>,
         flag(version == Version::Resp3, RESP3)
             | flag(counts_as_use, COUNTS_AS_USE)
             | flag(database.home().is_some(), UNSHARDED)
+            | flag(database.mixed().is_some(), MIXED)
             | flag(options.is_some(), HAS_OPTIONS)
             | flag(marks.is_some(), HAS_MARKS)
             | flag(write_quorum.is_some(), HAS_WRITE_QUORUM),
     );
     if let Some(copies) = write_quorum {
         out.push(copies);
+    }
+    if let Some((home, frontier)) = database.mixed() {
+        out.extend([home.get(), frontier].into_iter().flat_map(u16::to_le_bytes));
     }
     out.extend_from_slice(&(argv.len() as u32).to_le_bytes());
     argv.iter().for_each(|arg| out.extend_from_slice(&(arg.len() as u32).to_le_bytes()));
@@ -144,6 +150,13 @@ impl Decoded {
         let database = Database::new(u16::from_le_bytes(take(rest)?))?;
         let [flags] = take(rest)?;
         let write_quorum = if flags & HAS_WRITE_QUORUM == 0 { None } else { Some(*rest.split_off_first()?) };
+        let database = match flags & MIXED {
+            0 => database.with_home((flags & UNSHARDED != 0).then_some(slot)),
+            _ => database.with_frontier(
+                SlotId::new(u16::from_le_bytes(take(rest)?))?,
+                u16::from_le_bytes(take(rest)?),
+            ),
+        };
         let first = args.len();
         let mut end = 0_u32;
         for _ in 0..u32::from_le_bytes(take(rest)?) {
@@ -154,7 +167,6 @@ impl Decoded {
         let start = all.len() - rest.len();
         let argv = Argv::new(rest.split_off(..end as usize)?, &args[first..]);
         let spec = lookup(argv.iter().next()?).filter(|spec| spec.arity_ok(argv.len()))?;
-        let database = database.with_home((flags & UNSHARDED != 0).then_some(slot));
         Some(Self {
             spec,
             slot,

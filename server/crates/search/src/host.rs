@@ -9,9 +9,9 @@ pub type NoteChange<'a> = dyn FnMut(SlotId, Database, Option<&[u8]>) + 'a;
 
 /// A shard. Its keys change only while the work pauses.
 pub trait Host {
-    /// Whether a sharded database may also have keys outside the slots of their names, as during a change of its mode.
-    fn has_strays(&self, _database: Database) -> bool {
-        false
+    /// While a database changes its mode: its layout, and the slots that may have keys which belong elsewhere by that.
+    fn strays(&self, _database: Database) -> Option<(Database, SlotMask)> {
+        None
     }
 
     /// Whether the work is part of a transaction. It may then read that transaction's slot, which other queries may be waiting for.

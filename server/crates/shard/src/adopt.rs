@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use carousel_cluster::config::{ClusterState, DatabaseModes, Feature, SlotRange};
+use carousel_cluster::config::{ClusterState, DatabaseModes, Feature, ModeChange, SlotRange};
 use carousel_cluster::planted::{Bug, is_planted};
 use carousel_commands::SlotKeys;
 use carousel_commands::keyspace::modes::Modes;
@@ -75,6 +75,11 @@ impl Shard {
         // The state in which this process was last active.
         let old = self.cluster().filter(|_| self.config.active()).cloned();
         let has_new_modes = self.cluster().is_none_or(|old| old.databases != state.databases);
+        // Heartbeats have waited during the pause, and sessions may have moved here.
+        if self.cluster().is_some_and(|old| has_left_pause(&old.databases, &state.databases)) {
+            self.sessions.stop_all_timers();
+        }
+        self.tables.coordination.pins_sessions = !state.supports(Feature::OnlineModeChange);
         self.config.standing = Membership::Member { state: state.clone(), incarnation };
         if has_new_modes {
             self.adopt_modes(&state.databases);
@@ -299,7 +304,10 @@ impl Shard {
 
     /// Follows a change of the modes. Clients that wait in such a database may be waiting in the wrong slot.
     pub(crate) fn adopt_modes(&mut self, modes: &DatabaseModes) {
-        let frozen = modes.closed.iter().copied().filter(|number| modes.is_frozen(*number));
+        let mut layout = modes.change.as_ref().map(|change| change.layout.clone()).unwrap_or_default();
+        let changing = modes.closed.iter().chain(layout.databases.keys()).copied();
+        let frozen: Vec<_> =
+            changing.filter(|number| modes.is_frozen(*number)).filter_map(Database::new).collect();
         self.tables.coordination.revision_floors.clone_from(&modes.revision_floors);
         // A watch would not see the writes to its key in another slot.
         if !is_planted(Bug::WatchPastModeChange) {
@@ -308,14 +316,23 @@ impl Shard {
             });
         }
         self.relocated = Default::default();
-        let mut numbers: Vec<_> = modes.homes.keys().copied().chain(frozen.clone()).collect();
-        numbers.sort_unstable();
-        numbers.dedup();
-        let listed = numbers.into_iter().filter_map(Database::new).map(|one| modes.route(one));
-        self.tables.modes = Modes::new(listed.collect(), frozen.filter_map(Database::new).collect());
+        let was_flushed = self.copying.adopt(modes.change.as_ref()) && self.tables.modes.was_flushed();
+        let mut listed = modes.not_sharded();
+        listed.extend(frozen.iter().filter(|database| modes.route(**database).is_sharded()));
+        listed.sort_unstable_by_key(|database| database.get());
+        if is_planted(Bug::StraysAreKeys) {
+            layout.databases.clear();
+        }
+        self.tables.modes = Modes::new(listed, frozen).changing(layout, was_flushed);
         self.blocked.fail_waiters(&mut self.effects, &mut self.turn, |request| {
             (modes.route(request.database) != request.database)
                 .then_some(Refusal::ModeChange(request.database))
         });
     }
+}
+
+/// Whether a pause of a change of mode has ended between two states.
+fn has_left_pause(old: &DatabaseModes, new: &DatabaseModes) -> bool {
+    let is_paused = |modes: &DatabaseModes| modes.change.as_ref().is_some_and(ModeChange::is_paused);
+    is_paused(old) && !is_paused(new)
 }

@@ -160,7 +160,12 @@ impl OwnedCommand {
 
     /// The slots of its keys, in the order of the keys. In an unsharded database it is the home, once.
     pub fn slots(&self) -> Vec<SlotId> {
-        self.database.home().map_or_else(|| slots_of(self.spec, self.argv()), |home| vec![home])
+        if let Some(home) = self.database.home() {
+            return vec![home];
+        }
+        let mut slots = slots_of(self.spec, self.argv());
+        slots.iter_mut().for_each(|slot| *slot = self.database.place(*slot));
+        slots
     }
 
     /// Executes it on a shard that owns all its keys, appending the reply.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use carousel_cluster::planted::{Bug, is_planted};
 use carousel_commands::{Tables, scan_slots};
 use carousel_protocol::resp::ReplyWriter;
 use carousel_protocol::{Database, SlotId};
@@ -48,7 +49,8 @@ pub fn needs_proxy_port(database: Database) -> String {
 
 pub(crate) fn admit_by_mode(config: &ShardConfig, database: Database, writes: bool) -> Result<(), Refusal> {
     let fits = config.cluster().is_some_and(|state| {
-        state.databases.route(database) == database && !(writes && state.databases.is_frozen(database.get()))
+        let is_frozen = || state.databases.is_frozen(database.get()) && !is_planted(Bug::WritePastFreeze);
+        state.databases.route(database) == database && !(writes && is_frozen())
     });
     if fits { Ok(()) } else { Err(Refusal::ModeChange(database)) }
 }
@@ -65,7 +67,8 @@ pub(crate) fn database_usage(
     for slot in slots.ids() {
         let led = u64::from(slots.slot(slot).lead().is_some());
         for (database, table) in tables.tables_of(slot).filter(|(_, table)| !table.is_empty()) {
-            let (keys, bytes) = (led * table.len() as u64, led * table.used_bytes() as u64);
+            let keys = led * tables.own_len(slot, database) as u64;
+            let bytes = (table.used_bytes() as u128 * u128::from(keys) / table.len() as u128) as u64;
             *usage.entry(database.get()).or_default() += DatabaseUsage { is_used: true, keys, bytes };
         }
     }

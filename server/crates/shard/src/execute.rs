@@ -182,7 +182,7 @@ impl Shard {
         room: &impl LogReservation,
     ) -> Result<usize, Refusal> {
         let flags = request.spec.flags_for(request.argv);
-        self.admit_by_indexes(Some(&request))?;
+        self.admit_by_backlogs(Some(&request))?;
         if flags.contains(Flags::DENYOOM) {
             // A transaction has asked before its first write.
             if let Err(refusal) = self.admit_by_replica_logs(request.slot)
@@ -194,7 +194,7 @@ impl Shard {
         }
         self.admit_by_replicas(flags, request.slot)?;
         self.admit_alone(|| {
-            filled_slots(request.spec, request.argv).map(|slot| request.database.home().unwrap_or(slot))
+            filled_slots(request.spec, request.argv).map(|slot| request.database.place(slot))
         })?;
         self.take_room(request, slots, room)
     }

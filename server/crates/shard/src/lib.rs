@@ -83,6 +83,7 @@ mod links;
 pub mod memory;
 pub mod merge;
 pub mod message;
+pub mod mode_change;
 mod queues;
 pub mod receipts;
 mod refusal;
@@ -184,6 +185,7 @@ pub struct Shard {
     cut: feed::cut::Cutting,
     slot_reads: backup::SlotReads,
     relocated: relocation::AppliedWrites,
+    copying: mode_change::Copying,
     checkpoint: Option<Box<checkpoint::CheckpointWalk>>,
     expire_cycle: ExpireCycle,
     /// Changes are not recorded until the whole transaction has run.
@@ -233,6 +235,7 @@ impl Shard {
             index_lag: Default::default(),
             slot_reads: Default::default(),
             relocated: Default::default(),
+            copying: Default::default(),
             feed: Default::default(),
             cut: Default::default(),
             rules: Default::default(),

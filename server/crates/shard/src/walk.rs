@@ -50,6 +50,29 @@ pub struct Walk {
     stale: Option<KeySet>,
 }
 
+/// The keys that a walk gives. The caller of [`Walk::follow_effect`] must leave out the effects on all others.
+pub(crate) trait Selection {
+    /// Whether any key of this database may be selected.
+    fn has_table(&self, database: Database) -> bool;
+
+    fn has_key(&self, database: Database, key: &[u8]) -> bool;
+}
+
+struct AllKeys;
+
+impl Selection for AllKeys {
+    fn has_table(&self, _: Database) -> bool {
+        true
+    }
+
+    fn has_key(&self, _: Database, _: &[u8]) -> bool {
+        true
+    }
+}
+
+/// What it costs to pass over a key, in the unit of [`Chunk::cost`].
+pub(crate) const SKIP_COST: usize = 16;
+
 /// What a step of a walk gives.
 #[derive(Debug, Default)]
 pub struct Chunk {
@@ -104,6 +127,17 @@ impl Walk {
     /// Gives the next keys of the slot, or items of a big collection: about `chunk_bytes` of them. Of strings and small
     /// collections one more than wanted, or all that share a position, may come.
     pub fn step(&mut self, tables: &Tables, slot: SlotId, limits: ShardLimits) -> Chunk {
+        self.step_within(tables, slot, limits, &AllKeys)
+    }
+
+    /// As [`Self::step`], for the selected keys.
+    pub(crate) fn step_within(
+        &mut self,
+        tables: &Tables,
+        slot: SlotId,
+        limits: ShardLimits,
+        selection: &impl Selection,
+    ) -> Chunk {
         let mut parts =
             Parts { chunk: Chunk::default(), part: EffectsBuf::default(), limit: limits.chunk_bytes };
         while parts.chunk.cost < limits.chunk_bytes {
@@ -124,8 +158,16 @@ impl Walk {
                 self.next = None;
                 break;
             };
+            if !selection.has_table(database) {
+                self.next = tables.walk_behind(slot, database);
+                continue;
+            }
             self.reach(database);
             let mut visit = |entry: EntryRef<'_>| {
+                if !selection.has_key(database, entry.key()) {
+                    parts.chunk.cost += SKIP_COST;
+                    return parts.chunk.cost < limits.chunk_bytes;
+                }
                 parts.chunk.keys += 1;
                 match whole_effect(entry, entry.key()) {
                     Some(effect) => {
@@ -170,7 +212,9 @@ impl Walk {
         hasher: &KeyHasher,
         passed: &mut EffectsBuf,
     ) {
-        let Some(stale) = &mut self.stale else { return self.follow_one(database, effect, hasher, passed) };
+        let Some(stale) = &mut self.stale else {
+            return self.follow_effect(database, effect, hasher, passed);
+        };
         match *effect {
             Effect::Set { key, .. } | Effect::Store { key, .. } | Effect::Delete { key } => {
                 _ = stale.remove(database, key)
@@ -191,10 +235,11 @@ impl Walk {
             _ if effect.key().is_some_and(|key| stale.contains(database, key)) => return,
             _ => {}
         }
-        self.follow_one(database, effect, hasher, passed);
+        self.follow_effect(database, effect, hasher, passed);
     }
 
-    fn follow_one(
+    /// As [`Self::follow`], for one effect and a walk of all keys or of a selection.
+    pub(crate) fn follow_effect(
         &mut self,
         database: Database,
         effect: &Effect<'_>,
@@ -260,6 +305,20 @@ impl Walk {
         if !to_ahead {
             passed.push(to.0, &Effect::Delete { key: to.1 });
             self.inside.push(Inside { database: to.0, key: to.1.into(), given: None });
+        }
+    }
+
+    /// A key has got a value that no followed effect describes, so it is given again.
+    pub(crate) fn give_again(
+        &mut self,
+        database: Database,
+        key: &[u8],
+        hasher: &KeyHasher,
+        passed: &mut EffectsBuf,
+    ) {
+        self.follow_effect(database, &Effect::Delete { key }, hasher, passed);
+        if !self.is_ahead(database, key, hasher) {
+            self.inside.push(Inside { database, key: key.into(), given: None });
         }
     }
 

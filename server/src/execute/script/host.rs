@@ -221,7 +221,7 @@ impl Host<'_> {
         execute_in_session(&command, self.session, handle, out, handle.now());
         if command.spec.id == CommandId::Select {
             let selected = handle.node.map().state.databases.route(self.session.database);
-            if selected.home().is_some()
+            if !selected.is_sharded()
                 && matches!(keyspace, Keyspace::Copied(_))
                 && let Err(text) = admit_several(handle)
             {
@@ -257,6 +257,7 @@ impl Host<'_> {
         target: Target,
     ) -> Result<(), &'static str> {
         let home = self.context.caller.database.home();
+        let is_mixed = self.context.caller.database.mixed().is_some();
         match (target, self.slot) {
             _ if self.may_restart(Restart::ByProxy)
                 && crosses_databases(&self.handle, (spec, argv, self.context.caller.database)) =>
@@ -270,6 +271,15 @@ impl Host<'_> {
                     Err(OTHER_SLOT)
                 }
             }
+            // Only the proxy knows how to use several slots of a mixed database.
+            (Target::One(_, Scope::Slot, slot), own) if is_mixed => {
+                if own == Some(slot) {
+                    Ok(())
+                } else {
+                    Err(OTHER_SLOT)
+                }
+            }
+            _ if is_mixed => Err(OTHER_SLOT),
             _ if self.view.may_cross_slots => Ok(()),
             _ if self.may_restart(Restart::ByProxy) && reads_unnamed_keys(spec, argv) => Err(OTHER_SLOT),
             (Target::One(_, Scope::Shard, _) | Target::All, _) => {
@@ -393,7 +403,7 @@ impl Host<'_> {
         let (handle, transaction, suspender) =
             (&self.handle, self.context.transaction(), &mut self.suspender);
         let is_in_home =
-            transaction.caller.database.home().is_some() && matches!(target, Target::One(_, Scope::Slot, _));
+            !transaction.caller.database.is_sharded() && matches!(target, Target::One(_, Scope::Slot, _));
         let is_wide =
             !is_in_home && uses_all_slots(spec, argv) && (self.view.may_cross_slots || spec.keys.first == 0);
         match target {

@@ -195,7 +195,7 @@ impl Attempt<'_> {
 
     /// Evicts now, because eviction does not run inside a transaction.
     fn admit_growth(&self, shard: &mut ShardGuard<'_>, footprint: &Footprint) -> Result<(), Refusal> {
-        shard.core.admit_by_indexes(None)?;
+        shard.core.admit_by_backlogs(None)?;
         if !self.handle.may_need_room() {
             return Ok(());
         }

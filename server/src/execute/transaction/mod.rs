@@ -164,7 +164,7 @@ impl Transaction {
             self.check_pending_bytes()?;
         }
         match target {
-            Target::One(shard, scope, slot) if self.caller.database.home().is_some() => {
+            Target::One(shard, scope, slot) if !self.caller.database.is_sharded() => {
                 self.execute_on(shard, scope, self.caller.request(spec, slot, argv), out)?;
             }
             Target::One(_, Scope::Slot, _) if malformed::has_no_keys(spec, argv) => {
@@ -256,7 +256,7 @@ impl Transaction {
     /// Whether a command copies a collection that is too big for one event-loop iteration: see [`copy::in_steps`].
     #[inline]
     pub(super) fn copies_in_steps(&self, spec: &CommandSpec, argv: Argv<'_>) -> bool {
-        is_copy(spec, argv) && !self.handle.has_other_members() && self.caller.database.home().is_none() && {
+        is_copy(spec, argv) && !self.handle.has_other_members() && self.caller.database.is_sharded() && {
             let (database, key) = (self.caller.database, argv.get(1));
             copy::takes_steps(&self.handle.enter(self.handle.owner(key_slot(key))).core, database, key)
         }
@@ -270,8 +270,8 @@ impl Transaction {
 
     /// Whether a shard of these slots, or without slots this thread's shard, is out of memory.
     pub(super) fn is_out_of_memory(&self, slots: impl Iterator<Item = SlotId>) -> bool {
-        let home = self.caller.database.home();
-        let (handle, mut slots) = (&self.handle, slots.filter(|_| home.is_none()).chain(home).peekable());
+        let (handle, database) = (&self.handle, self.caller.database);
+        let mut slots = slots.map(|slot| database.place(slot)).chain(database.home()).peekable();
         let own = slots.peek().is_none().then(|| handle.first_slot());
         slots.chain(own).any(|slot| match (handle.owner(slot), self.inline_shard()) {
             (shard, Some(inline)) if shard != inline => handle.was_out_of_memory(shard),
@@ -292,8 +292,7 @@ impl Transaction {
         slots: impl Iterator<Item = SlotId>,
         grows: bool,
     ) -> Result<(), Refusal> {
-        let home = self.caller.database.home();
-        for slot in slots.map(|slot| home.unwrap_or(slot)) {
+        for slot in slots.map(|slot| self.caller.database.place(slot)) {
             let Err(refusal) = self.check_disks(slot) else { continue };
             let used_reserve = &self.handle.node.shards[self.handle.owner(slot).index()].script_used_reserve;
             if self.has_begun {

@@ -11,6 +11,7 @@ use carousel_cluster::limits::{BANDWIDTH_MIN, REPLICAS_SETTING_MAX, WEIGHT_MAX};
 use carousel_protocol::SlotId;
 use carousel_protocol::balance::{Measure, TOP_COUNT_MAX};
 use carousel_protocol::command_table::{CommandId, CommandSpec};
+use carousel_protocol::mode_change::FollowedLayout;
 use carousel_protocol::resp::{Argv, Version};
 use carousel_settings::SettingsChange;
 pub use function::FunctionRequest;
@@ -121,19 +122,29 @@ pub enum ControlRequest {
     },
     /// `CAROUSEL SETTINGS [SET name value... | UNSET name...]`
     Settings(SettingEdits),
-    /// `CAROUSEL DATABASE [STANDALONE | SHARDED | SHARD number... | UNSHARD number[:slot]...] [DRYRUN]`
+    /// `CAROUSEL DATABASE [STANDALONE | SHARDED | SHARD number... | UNSHARD number[:slot]...] [EVICT] [DRYRUN]`
     Databases {
         /// The default only lists the databases. A mode of the cluster applies to all of them.
         wanted: WantedModes,
+        /// A full cache may evict keys for the change.
+        may_evict: bool,
         /// Only check whether the change could begin.
         dry_run: bool,
     },
+    /// `CAROUSEL DATABASE CHANGE`: the running change of mode
+    ModeChange,
+    /// `CAROUSEL DATABASE CANCEL`
+    CancelModeChange,
+    /// `CAROUSEL DATABASE FOLLOW json`, with the `homes` and the `change` of a cut of a standby's source
+    FollowModes(Box<FollowedLayout>),
     /// `CAROUSEL CREATE STANDALONE`, followed by the arguments of [`Self::Create`]
     CreateStandalone(Vec<String>, QuorumOptions),
     /// `CAROUSEL FEED`
     FeedSources,
     /// `CAROUSEL CUT [ARCHIVE | STANDBY unix-ms]`, with the last moment that the caller has stored
     Cut(Option<(Follower, u64)>),
+    /// The same with `LAYOUT` at its end
+    CutWithLayout(Option<(Follower, u64)>),
     /// `CAROUSEL INDEXES`, or a change by `CAROUSEL SETINDEXES`, a search command or a flush
     Indexes(Option<IndexChange>),
     /// `CAROUSEL STATUS`
@@ -344,13 +355,9 @@ impl ControlRequest {
                 Err(error) => Err(format!("ERR the indexes are not as CAROUSEL INDEXES gives them: {error}")),
             },
             [] if is(sub, "FEED") => Ok(Self::FeedSources),
-            [] if is(sub, "CUT") => Ok(Self::Cut(None)),
-            [follower, unix_ms] if is(sub, "CUT") => {
-                match (&follower.to_ascii_uppercase()[..], unix_ms.parse()) {
-                    ("ARCHIVE", Ok(unix_ms)) => Ok(Self::Cut(Some((Follower::Archive, unix_ms)))),
-                    ("STANDBY", Ok(unix_ms)) => Ok(Self::Cut(Some((Follower::Standby, unix_ms)))),
-                    _ => Err("ERR syntax error".into()),
-                }
+            [] | [_, _] if is(sub, "CUT") => parse_follower(&rest).map(Self::Cut),
+            [words @ .., last] if is(sub, "CUT") && last.eq_ignore_ascii_case("LAYOUT") => {
+                parse_follower(words).map(Self::CutWithLayout)
             }
             [] if is(sub, "TOP") => Ok(Self::Top(TOP_COUNT_DEFAULT)),
             [count] if is(sub, "TOP") => match count.parse() {
@@ -382,9 +389,35 @@ fn split_dry_run(words: &[String]) -> (&[String], bool) {
     }
 }
 
+/// The follower that a `CAROUSEL CUT` names, with the last moment that it has stored.
+fn parse_follower(words: &[String]) -> Result<Option<(Follower, u64)>, String> {
+    let [follower, unix_ms] = words else {
+        return if words.is_empty() { Ok(None) } else { Err("ERR syntax error".into()) };
+    };
+    match (&follower.to_ascii_uppercase()[..], unix_ms.parse()) {
+        ("ARCHIVE", Ok(unix_ms)) => Ok(Some((Follower::Archive, unix_ms))),
+        ("STANDBY", Ok(unix_ms)) => Ok(Some((Follower::Standby, unix_ms))),
+        _ => Err("ERR syntax error".into()),
+    }
+}
+
 /// The arguments of `CAROUSEL DATABASE`; `None` if they have no known form.
 fn parse_databases(words: &[String]) -> Result<Option<ControlRequest>, String> {
+    match words {
+        [word] if word.eq_ignore_ascii_case("CHANGE") => return Ok(Some(ControlRequest::ModeChange)),
+        [word] if word.eq_ignore_ascii_case("CANCEL") => return Ok(Some(ControlRequest::CancelModeChange)),
+        [word, json] if word.eq_ignore_ascii_case("FOLLOW") => {
+            let layout =
+                serde_json::from_str(json).map_err(|error| format!("ERR that is no layout: {error}"))?;
+            return Ok(Some(ControlRequest::FollowModes(layout)));
+        }
+        _ => {}
+    }
     let (words, dry_run) = split_dry_run(words);
+    let (words, may_evict) = match words {
+        [words @ .., last] if !words.is_empty() && last.eq_ignore_ascii_case("EVICT") => (words, true),
+        _ => (words, false),
+    };
     let mut wanted = WantedModes::default();
     if let [mode, numbers @ ..] = words {
         (wanted.is_unsharded, wanted.is_standalone) = match (mode.to_ascii_uppercase().as_str(), numbers) {
@@ -406,7 +439,7 @@ fn parse_databases(words: &[String]) -> Result<Option<ControlRequest>, String> {
             }
         }
     }
-    Ok(Some(ControlRequest::Databases { wanted, dry_run }))
+    Ok(Some(ControlRequest::Databases { wanted, may_evict, dry_run }))
 }
 
 /// The subcommands of `CAROUSEL` that move slots or change the membership; `None` for any other.

@@ -1,14 +1,16 @@
 //! Which databases are unsharded.
 //!
-//! A [`Relocation`] changes modes. Below peer protocol 7 there are none, and only an empty database may change: the proposer
-//! closes it, has every member count its keys, and sets the mode if nothing else in the state has changed meanwhile.
+//! A [`ModeChange`] changes modes. Peer protocol 7 has a [`Relocation`] instead. Below that, only an empty database may change: the
+//! proposer closes it, has every member count its keys, and sets the mode if nothing else in the state has changed meanwhile.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use carousel_protocol::mode_change::Split;
 use carousel_protocol::{Database, NodeId, ShardId, SlotId};
 use serde::{Deserialize, Serialize};
 
 use super::ClusterState;
+use super::mode_change::{ChangeEntry, ChangeStage, ModeChange};
 use super::relocation::{ANOTHER_CHANGE, Relocation, RelocationChange, RelocationStage, WantedModes};
 
 /// The modes of all databases, by number.
@@ -17,9 +19,11 @@ use super::relocation::{ANOTHER_CHANGE, Relocation, RelocationChange, Relocation
 pub struct DatabaseModes {
     /// The slot of each unsharded database.
     pub homes: BTreeMap<u16, SlotId>,
-    /// The databases that take no writes, because their mode is being changed.
+    /// The running change of modes.
+    pub change: Option<ModeChange>,
+    /// The databases that take no writes, because their mode is being changed as older nodes do it.
     pub closed: BTreeSet<u16>,
-    /// The version of the state that has closed them.
+    /// The version of the state at which the last change of any kind began.
     pub closed_at: u64,
     /// The change that has closed them.
     pub relocation: Option<Relocation>,
@@ -51,24 +55,48 @@ pub enum DatabaseChange {
     Begin(NodeId, WantedModes),
     /// A step of the relocation with this id.
     Advance(u64, RelocationChange),
+    /// A step of a [`ModeChange`].
+    Online(ChangeEntry),
 }
 
 impl DatabaseModes {
-    /// The database as requests must name it: with its home, if it is unsharded.
+    /// The database as requests must name it: with its home if it is unsharded, and also its frontier if it is mixed.
     #[inline]
     pub fn route(&self, database: Database) -> Database {
-        database.with_home(self.homes.get(&database.get()).copied())
+        match self.split_of(database.get()) {
+            Some(split) => split.route(database),
+            None => database.with_home(self.homes.get(&database.get()).copied()),
+        }
+    }
+
+    /// Where the keys of a database are, if it is part of the running change.
+    #[inline]
+    pub fn split_of(&self, number: u16) -> Option<Split> {
+        self.change.as_ref()?.layout.databases.get(&number).copied()
+    }
+
+    /// The databases that are unsharded or mixed, as [`Self::route`] gives them. They ascend by number.
+    pub fn not_sharded(&self) -> Vec<Database> {
+        let changing = self.change.iter().flat_map(|change| change.layout.databases.keys());
+        let numbers: BTreeSet<_> = self.homes.keys().chain(changing).copied().collect();
+        let routed = numbers.into_iter().filter_map(Database::new).map(|database| self.route(database));
+        routed.filter(|database| !database.is_sharded()).collect()
+    }
+
+    /// Whether connections hold back all requests in a database, for the switch of a piece.
+    pub fn is_paused(&self, number: u16) -> bool {
+        self.change.as_ref().is_some_and(ModeChange::is_paused) && self.split_of(number).is_some()
     }
 
     /// Whether every database is sharded and open.
     #[inline]
     pub fn is_default(&self) -> bool {
-        self.homes.is_empty() && self.closed.is_empty()
+        self.homes.is_empty() && self.closed.is_empty() && self.change.is_none()
     }
 
     /// Whether a change of modes is under way.
     pub fn is_changing(&self) -> bool {
-        self.relocation.is_some() || !self.closed.is_empty()
+        self.change.is_some() || self.relocation.is_some() || !self.closed.is_empty()
     }
 
     /// A number that changes when a change of modes begins, and when it ends. It is 0 before the first.
@@ -78,7 +106,9 @@ impl DatabaseModes {
 
     /// Whether a request that names its database so may begin now.
     pub fn is_open_as(&self, database: Database) -> bool {
-        self.route(database) == database && !self.closed.contains(&database.get())
+        self.route(database) == database
+            && !self.closed.contains(&database.get())
+            && !self.is_paused(database.get())
     }
 
     /// The stage of the running relocation.
@@ -89,7 +119,10 @@ impl DatabaseModes {
     /// Whether shards let nothing change the keys of a database.
     #[inline]
     pub fn is_frozen(&self, number: u16) -> bool {
-        self.closed.contains(&number) && self.stage() != Some(RelocationStage::Draining)
+        match &self.change {
+            Some(change) => change.stage == ChangeStage::Frozen && self.split_of(number).is_some(),
+            None => self.closed.contains(&number) && self.stage() != Some(RelocationStage::Draining),
+        }
     }
 }
 
@@ -101,9 +134,10 @@ impl ClusterState {
     ) -> Result<(), String> {
         let modes = &mut self.databases;
         match *change {
+            DatabaseChange::Online(ref entry) => self.apply_to_mode_change(entry)?,
             DatabaseChange::Begin(coordinator, ref wanted) => self.begin_relocation(coordinator, wanted)?,
             DatabaseChange::Advance(id, ref change) => self.advance_relocation(id, change)?,
-            _ if modes.relocation.is_some() => return Err(ANOTHER_CHANGE.into()),
+            _ if modes.relocation.is_some() || modes.change.is_some() => return Err(ANOTHER_CHANGE.into()),
             DatabaseChange::Close(_) if !modes.closed.is_empty() => return Err(ANOTHER_CHANGE.into()),
             DatabaseChange::Close(ref numbers) => {
                 (modes.closed, modes.closed_at) = (numbers.clone(), self.version)

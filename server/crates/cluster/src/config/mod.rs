@@ -11,6 +11,7 @@ mod indexes;
 mod libraries;
 mod map_edit;
 mod membership;
+mod mode_change;
 mod old_formats;
 mod quorums;
 mod relocation;
@@ -33,6 +34,9 @@ pub use failover::{Health, LEASE_MS_DEFAULT, MemberStatus, host_port};
 pub use indexes::{IndexChange, Indexes};
 pub use libraries::{IfExists, Libraries, LibraryChange, StoredFunction, StoredLibrary};
 pub use membership::{MemberChange, StoppedPlan};
+pub use mode_change::{
+    ChangeEntry, ChangeOptions, ChangeProgress, ChangeStage, ModeChange, NO_CHANGE, Transition,
+};
 pub use quorums::{QuorumChange, Quorums};
 pub use relocation::{RELOCATION_DISTURBED, Relocation, RelocationChange, RelocationStage, WantedModes};
 pub use sentinel::ServicePorts;

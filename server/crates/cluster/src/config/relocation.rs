@@ -1,4 +1,5 @@
-//! A *relocation* changes the modes of databases and moves their keys to the slots of the new modes. See decision 70.
+//! A *relocation* is the change of mode of peer protocol 7: writes wait while all keys are copied. A cluster with nodes of version
+//! 0.3.0 needs it. Later ones use a [`super::ModeChange`], except to create a standalone cluster from empty nodes.
 //!
 //! One entry, [`RelocationChange::Switch`], decides between the old modes and the new ones. Before it, no key of the old
 //! layout is touched. After it or an abort, the keys of the other layout are deleted.
@@ -123,18 +124,18 @@ impl ClusterState {
 
     /// A member that has failed or restarted, and is not back in full service. Its failback would disturb a relocation.
     pub fn pending_failback(&self) -> Option<NodeId> {
-        let is_on_standby = |node: &NodeId| self.health_of(*node).status == MemberStatus::Standby;
         let next_primary = |run: &SlotRun| {
             let can_lead = |node: &NodeId| self.is_active(*node) && run.replicas.contains(node);
             let mut wanted =
                 SlotRange::of(run).slots().filter_map(|slot| self.wanted_primaries(slot).find(can_lead));
             wanted.find(|node| *node != run.primary())
         };
-        self.members
-            .keys()
-            .copied()
-            .find(is_on_standby)
-            .or_else(|| self.slots.runs().iter().find_map(next_primary))
+        self.member_on_standby().or_else(|| self.slots.runs().iter().find_map(next_primary))
+    }
+
+    /// A member that may lead no slot, because it has failed or is unfit.
+    pub fn member_on_standby(&self) -> Option<NodeId> {
+        self.members.keys().copied().find(|node| self.health_of(*node).status == MemberStatus::Standby)
     }
 
     pub(super) fn begin_relocation(

@@ -73,8 +73,6 @@ pub enum Feature {
     DatabaseRules,
     /// Repairs of diverged copies that send only what differs.
     Rewinds,
-    /// Reports of free memory and disk space, before a change of mode.
-    FreeSpace,
     /// Transactions across nodes on keys of unsharded databases.
     SeveralDatabases,
     /// `server-scope cluster`.
@@ -85,6 +83,8 @@ pub enum Feature {
     RelayedQuorum,
     /// Ordered messages, shared counts of subscribers, and `NOLOOP` and `REDIRECT` across nodes.
     OneServer,
+    /// Changes of mode during which the databases take writes, and sessions that can move.
+    OnlineModeChange,
 }
 
 impl Feature {
@@ -112,10 +112,10 @@ impl Feature {
             | Self::SearchOptions => 6,
             Self::KeyCounts | Self::Outcomes | Self::Pacing | Self::Relocation | Self::DatabaseRules => 7,
             Self::Rewinds
-            | Self::FreeSpace
             | Self::SeveralDatabases
             | Self::NoFlush
             | Self::OneServer
+            | Self::OnlineModeChange
             | Self::ServerScope
             | Self::RelayedQuorum => 8,
         }
@@ -147,7 +147,7 @@ impl Feature {
             Self::SeveralDatabases => "Requests on an unsharded database and another one",
             Self::Rewinds => "Rewinds of diverged copies",
             Self::ServerScope => "Commands under server-scope cluster",
-            Self::FreeSpace => "Reports of free space",
+            Self::OnlineModeChange => "Changes of mode in pieces",
             Self::NoFlush => "Sessions with NOFLUSH",
             Self::OneServer => "Ordered messages and tracking options across nodes",
             Self::RelayedQuorum => "Relayed writes with CLIENT QUORUM W",
@@ -248,6 +248,7 @@ impl ConfigCommand {
             Self::ChangeDatabases(DatabaseChange::Begin(..) | DatabaseChange::Advance(..)) => {
                 Some(Feature::Relocation)
             }
+            Self::ChangeDatabases(DatabaseChange::Online(_)) => Some(Feature::OnlineModeChange),
             Self::ChangeDatabases(_) => Some(Feature::Unsharded),
             Self::ChangeIndexes(_) => Some(Feature::Search),
             Self::SetStandIns { .. } => Some(Feature::Balance),

@@ -177,7 +177,10 @@ pub(super) fn cluster_scan(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
         let table = exec.tables.table(slot, exec.database);
         let stopped = table.scan(hasher, from, options.count - visited, &mut |entry| {
             visited += 1;
-            if options.wants_key(&entry) && !is_due(&entry, exec.now.unix_ms) {
+            if options.wants_key(&entry)
+                && !is_due(&entry, exec.now.unix_ms)
+                && !exec.tables.modes.is_stray(slot, exec.database, entry.key())
+            {
                 keys.bulk(entry.key());
                 returned += 1;
             }

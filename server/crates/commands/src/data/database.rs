@@ -11,7 +11,7 @@ use super::exec::{Exec, Outcome, database_number, integer};
 use crate::error::CommandError;
 use crate::glob::{Case, glob_match};
 use crate::keyspace::dice::draw;
-use crate::keyspace::tables::is_due;
+use crate::keyspace::tables::{Tables, is_due};
 use crate::subcommand::subcommand;
 
 /// Keys whose time has passed that RANDOMKEY removes at most before it gives one of them back.
@@ -47,14 +47,12 @@ fn reply_keys(
     let mut elements = Vec::new();
     let mut keys = ReplyWriter::new(&mut elements, exec.reply.version);
     let mut count = 0;
-    // During a change of mode, a key may be in two slots.
-    let has_strays = exec.tables.modes.is_frozen(exec.database);
     for slot in slots {
         let table = exec.tables.table(slot, exec.database);
         let mut from = Some(ScanPosition::START);
         while let Some(position) = from.filter(|_| count < count_max) {
             from = table.scan(exec.tables.hasher(), position, count_max - count, &mut |entry| {
-                let is_stray = has_strays && exec.tables.modes.slot_of(exec.database, entry.key()) != slot;
+                let is_stray = exec.tables.modes.is_stray(slot, exec.database, entry.key());
                 if count < count_max && !is_stray && select(entry) {
                     keys.bulk(entry.key());
                     count += 1;
@@ -81,7 +79,7 @@ pub(super) fn keys(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
 /// Counts keys whose time has passed until they are removed, as Redis does.
 pub(super) fn dbsize(exec: &mut Exec<'_>) -> Outcome {
     let keys = exec.tables.keys_in(exec.database).filter(|_| exec.is_alone).unwrap_or_else(|| {
-        slots_of_database(exec).into_iter().map(|slot| exec.tables.table(slot, exec.database).len()).sum()
+        slots_of_database(exec).into_iter().map(|slot| exec.tables.own_len(slot, exec.database)).sum()
     });
     exec.reply.integer(keys as i64);
     Ok(())
@@ -112,6 +110,7 @@ pub(super) fn flush(spec: &'static CommandSpec, exec: &mut Exec<'_>, argv: Argv<
     let (spared, spared_bytes) =
         find_spared(exec, slots.into_iter(), &|database| is_flushed(database) && !ends_sessions);
     exec.room.reserve(flushed.len() * CLEAR_BYTES + spared_bytes)?;
+    exec.tables.modes.note_flush(is_flushed);
     spared.iter().for_each(|spared| reset_for_flush(exec, spared, &is_flushed));
     store::expect_dropped(flushed.len());
     exec.effects.expect(flushed.len());
@@ -168,9 +167,8 @@ pub(super) fn swapdb(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
 pub(super) fn random_key(exec: &mut Exec<'_>) -> Outcome {
     for _ in 0..RANDOM_TRIES {
         let dice = exec.tables.roll();
-        let chosen = random_slot(exec)
-            .and_then(|slot| Some((slot, exec.tables.table(slot, exec.database).random(dice)?)));
-        let Some((slot, entry)) = chosen else { break };
+        let Some(slot) = random_slot(exec) else { break };
+        let Some(entry) = random_entry(exec.tables, slot, exec.database, dice) else { break };
         if !is_due(&entry, exec.now.unix_ms) {
             exec.reply.bulk(entry.key());
             return Ok(());
@@ -182,6 +180,24 @@ pub(super) fn random_key(exec: &mut Exec<'_>) -> Outcome {
     Ok(())
 }
 
+/// A random key of a slot. In place of a stray, it takes the next key that is none.
+fn random_entry(tables: &Tables, slot: SlotId, database: Database, dice: u64) -> Option<EntryRef<'_>> {
+    let (table, hasher) = (tables.table(slot, database), tables.hasher());
+    let is_own = |entry: &EntryRef<'_>| !tables.modes.is_stray(slot, database, entry.key());
+    let drawn = table.random(dice)?;
+    if is_own(&drawn) {
+        return Some(drawn);
+    }
+    let mut found = None;
+    for from in [ScanPosition::of_hash(hasher.hash(drawn.key())), ScanPosition::START] {
+        table.scan_while(hasher, from, usize::MAX, &mut |entry| {
+            found = found.or(Some(entry).filter(is_own));
+            found.is_none()
+        });
+    }
+    found
+}
+
 /// The slot of a random key: of some slots the one with most keys is the likeliest. Where these have none, few slots have any,
 /// and all are counted.
 fn random_slot(exec: &mut Exec<'_>) -> Option<SlotId> {
@@ -189,7 +205,7 @@ fn random_slot(exec: &mut Exec<'_>) -> Option<SlotId> {
     let mut any = || slots.slot_at((dice.roll() % slots.len() as u64) as usize).expect("it has that many");
     let some: [SlotId; SLOTS_COMPARED] = std::array::from_fn(|_| any());
     let (owned, roll) = (exec.owned, exec.tables.roll());
-    let keys = |slot| if owned(slot) { exec.tables.table(slot, exec.database).len() } else { 0 };
+    let keys = |slot| if owned(slot) { exec.tables.own_len(slot, exec.database) } else { 0 };
     match draw(roll, || some.into_iter().map(keys)) {
         Some(drawn) => Some(some[drawn]),
         None => {
@@ -207,7 +223,7 @@ pub(super) fn cluster(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     match sub.name {
         "COUNTKEYSINSLOT" => {
             let slot = slot_of(integer(argv.get(2))?).ok_or(CommandError::Slot)?;
-            let count = if (exec.owned)(slot) { exec.tables.table(slot, exec.database).len() } else { 0 };
+            let count = if (exec.owned)(slot) { exec.tables.own_len(slot, exec.database) } else { 0 };
             exec.reply.integer(count as i64);
         }
         "GETKEYSINSLOT" => {

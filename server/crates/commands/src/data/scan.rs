@@ -19,7 +19,7 @@
 
 use carousel_protocol::command_table::CommandId;
 use carousel_protocol::resp::{Argv, ReplyWriter};
-use carousel_protocol::{Database, ShardId, SlotId};
+use carousel_protocol::{Database, ShardId, SlotId, key_slot};
 use carousel_store::{EntryRef, KeyHasher, ScanPosition, Table};
 
 use super::cluster_scan::is_foreign_cursor;
@@ -33,9 +33,13 @@ const POSITION_BITS: u32 = ScanPosition::BITS - ScanPosition::SPARE_BITS;
 const UPPER_BITS: u32 = 14;
 const _: () = assert!(POSITION_BITS + UPPER_BITS <= 53, "a cursor survives a double");
 
-/// Marks the cursors of an unsharded database, which also name slot 0. So a scan starts again if the mode changes. No table is big
-/// enough to use this bit of a position.
+/// Marks a cursor in the home of a database. No table is big enough to use this bit of a position.
+///
+/// Any cursor of a scan over a whole cluster says that the keys are done whose names give a slot below its own. So it stays valid
+/// when a change of mode moves the other keys: the scan starts again at that slot.
 const UNSHARDED: u64 = 1;
+/// Marks a cursor that counts the slots shard by shard, so that it says nothing of the lower slots. This bit is unused too.
+const BY_SHARD: u64 = 2;
 
 /// Keys that a call looks at unless COUNT says otherwise.
 const COUNT_DEFAULT: usize = 10;
@@ -209,7 +213,7 @@ pub(super) fn scan(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     let slots = exec.tables.local_slots();
     let first_ordinal = first_ordinal(&slots);
     let (mut local_index, mut from) = match (cursor >> POSITION_BITS).checked_sub(first_ordinal) {
-        Some(index) => (index, Some(position_of(cursor))),
+        Some(index) => (index, Some(position_of(cursor & !BY_SHARD))),
         None => (0, None),
     };
     let is_past_shard = local_index >= slots.len() as u64;
@@ -228,7 +232,10 @@ pub(super) fn scan(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
             let position = from.unwrap_or(ScanPosition::START);
             next = table.scan(exec.tables.hasher(), position, budget - visited, &mut |entry| {
                 visited += 1;
-                if options.wants_key(&entry) && !is_due(&entry, exec.now.unix_ms) {
+                if options.wants_key(&entry)
+                    && !is_due(&entry, exec.now.unix_ms)
+                    && !exec.tables.modes.is_stray(slot, exec.database, entry.key())
+                {
                     keys.bulk(entry.key());
                     returned += 1;
                 }
@@ -247,11 +254,17 @@ pub(super) fn scan(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     } else {
         let ordinal = first_ordinal + local_index.min(slots.len() as u64);
         let position = from.map_or(0, position_bits);
-        ordinal << POSITION_BITS | position
+        ordinal << POSITION_BITS | position | if slots.shard_count() > 1 { BY_SHARD } else { 0 }
     };
     reply_items(&mut exec.reply, next_cursor, returned);
     exec.reply.out.extend_from_slice(&elements);
     Ok(())
+}
+
+/// As [`parse_scan_cursor`], for a scan over a whole cluster. It starts again if it began on one node, before a change of mode.
+pub fn parse_cluster_cursor(text: &[u8]) -> Option<u64> {
+    let is_by_shard = |cursor| cursor & BY_SHARD != 0 && scan_cursor_slot(cursor).is_some();
+    parse_scan_cursor(text).map(|cursor| if is_by_shard(cursor) { 0 } else { cursor })
 }
 
 /// The cursor at the start of a slot, in a scan over a whole cluster. Such a scan takes the slots by their numbers.
@@ -262,6 +275,13 @@ pub fn slot_cursor(slot: SlotId) -> u64 {
 /// The slot of such a cursor. `None` if it is past the last one.
 pub fn scan_cursor_slot(cursor: u64) -> Option<SlotId> {
     SlotId::new(u16::try_from(cursor >> POSITION_BITS).ok()?)
+}
+
+/// The home of a database, if it has all keys that a scan with this cursor has still to visit.
+pub fn scan_cursor_home(database: Database, cursor: u64) -> Option<SlotId> {
+    let is_beyond =
+        |&(_, frontier): &(SlotId, u16)| scan_cursor_slot(cursor).is_some_and(|at| at.get() >= frontier);
+    database.home().or_else(|| Some(database.mixed().filter(is_beyond)?.0))
 }
 
 /// See [`scan_slots`].
@@ -278,12 +298,21 @@ pub fn scan_slots(
     slots: &[SlotId],
     argv: Argv<'_>,
 ) -> Result<SlotScan, CommandError> {
-    let cursor = parse_scan_cursor(argv.get(1)).ok_or(CommandError::Cursor)?;
+    let cursor = parse_cluster_cursor(argv.get(1)).ok_or(CommandError::Cursor)?;
     let options = ScanOptions::parse(argv, 2)?;
     let (mut keys, mut visited) = (Vec::new(), 0);
+    let is_in_home = scan_cursor_home(database, cursor).is_some();
+    let first = scan_cursor_slot(cursor).filter(|_| database.mixed().is_some() || cursor & UNSHARDED != 0);
     for &slot in slots {
         let table = tables.table(slot, database);
-        let start = if database.home().is_some() { UNSHARDED } else { slot_cursor(slot) };
+        let start = if is_in_home { first.map_or(0, slot_cursor) | UNSHARDED } else { slot_cursor(slot) };
+        // The home of a changing database has keys of several slots, and any slot may have strays.
+        let is_filtered =
+            tables.modes.split_of(database).is_some() || !is_in_home && tables.modes.is_frozen(database);
+        let is_part = |key: &[u8]| match is_in_home {
+            true => Some(key_slot(key)) >= first && !tables.modes.is_stray(slot, database, key),
+            false => key_slot(key) == slot,
+        };
         let continues =
             scan_cursor_slot(cursor) == scan_cursor_slot(start) && cursor & UNSHARDED == start & UNSHARDED;
         let mut from = Some(if continues { position_of(cursor & !UNSHARDED) } else { ScanPosition::START });
@@ -293,7 +322,10 @@ pub fn scan_slots(
             }
             from = table.scan(tables.hasher(), position, options.count - visited, &mut |entry| {
                 visited += 1;
-                if options.wants_key(&entry) && !is_due(&entry, now_ms) {
+                if options.wants_key(&entry)
+                    && !is_due(&entry, now_ms)
+                    && (!is_filtered || is_part(entry.key()))
+                {
                     keys.push(entry.key().to_vec());
                 }
             });

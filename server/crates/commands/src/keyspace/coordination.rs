@@ -49,7 +49,7 @@ pub struct SessionId {
     pub slot: SlotId,
     /// The database in which it was opened. It is unknown in the others.
     pub database: Database,
-    /// The revision that opened it.
+    /// The number in its id. See `data::coordination::session`.
     pub revision: u64,
 }
 
@@ -92,6 +92,8 @@ pub struct CoordinationWork {
     pub loss_epoch: u64,
     /// For databases that have changed their mode, a revision above all that they had in other slots.
     pub revision_floors: BTreeMap<u16, u64>,
+    /// The cluster has nodes that would not find a session whose id names another slot than its own.
+    pub pins_sessions: bool,
     /// The bytes of all events that were added to histories here. The shard bounds their total.
     pub event_bytes: u64,
 }

@@ -136,7 +136,10 @@ impl Weights {
                     Scope::Volatile => table.volatile_len(),
                     Scope::All => table.len(),
                 };
-                if keys > 0 && !tables.modes.is_frozen(database) {
+                if keys > 0
+                    && !tables.modes.is_frozen(database)
+                    && !tables.modes.has_only_strays(slot, database)
+                {
                     // Nearly every item of coordination state stands for a tracked key, which cannot go.
                     let keys = keys.saturating_sub(tables.table(slot, Database::RESERVED).len()).max(1);
                     sum += keys as u64;
@@ -279,7 +282,9 @@ impl Evictor {
             }
             let (table, mut random) = (tables.table(slot, database), None);
             table.sample(key_dice, count, only_volatile, &mut |entry, stamp| {
-                if tables.is_tracked(slot, database, entry.key()) {
+                if tables.is_tracked(slot, database, entry.key())
+                    || tables.modes.is_stray(slot, database, entry.key())
+                {
                     return;
                 }
                 let worthlessness = tables.worthlessness(&entry, stamp, rules.order);
@@ -329,6 +334,7 @@ impl Evictor {
             let now = tables.worthlessness(&entry, stamp, rules.order);
             let may_go = removal(candidate.slot).unless_held(tables, candidate.slot) == Removal::Now
                 && !tables.modes.is_frozen(candidate.database)
+                && !tables.modes.is_stray(candidate.slot, candidate.database, &candidate.key)
                 && (rules.scope == Scope::All || entry.is_volatile())
                 && !tables.is_tracked(candidate.slot, candidate.database, &candidate.key);
             if may_go && now >= candidate.worthlessness {

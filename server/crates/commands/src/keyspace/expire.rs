@@ -242,7 +242,11 @@ impl Visit<'_> {
                 self.skipped += 1;
                 return true;
             }
-            if !(step.owned)(slot) || step.tables.has_held_keys(slot) || step.tables.is_standby(slot) {
+            if !(step.owned)(slot)
+                || step.tables.has_held_keys(slot)
+                || step.tables.is_standby(slot)
+                || step.tables.modes.has_only_strays(slot, self.database)
+            {
                 self.skipped += 1;
             } else if let Some(position) = self.walk(step, slot) {
                 self.cursor.position = position;
@@ -285,7 +289,7 @@ impl Visit<'_> {
             step.found.looked_at += 1;
             let has_due_fields = entry.expiring_hash().is_some_and(|hash| hash.has_due(step.now_ms));
             let is_gone = is_due(&entry, step.now_ms);
-            if is_gone || has_due_fields {
+            if (is_gone || has_due_fields) && !step.tables.modes.is_stray(slot, self.database, entry.key()) {
                 step.name_bytes_left = step.name_bytes_left.saturating_sub(entry.key().len());
                 if is_gone { &mut due.keys } else { &mut due.hashes }.push(entry.key().to_vec());
             }

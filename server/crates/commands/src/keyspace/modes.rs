@@ -1,8 +1,9 @@
 //! What a shard's commands must know of the modes of the databases.
 
+use carousel_protocol::mode_change::{ChangeLayout, Split};
 use carousel_protocol::{Database, SlotId};
 
-/// The databases that are unsharded, or are changing their mode. All others are sharded.
+/// The databases that are unsharded, mixed or frozen. All others are sharded.
 #[derive(Clone, Default)]
 pub struct Modes {
     /// Those databases, each with its home if it has one.
@@ -10,18 +11,28 @@ pub struct Modes {
     frozen: Vec<Database>,
     /// The tables hold copies of the keys of all slots, so a key may move between any two databases.
     spans_slots: bool,
+    /// The running change of mode.
+    change: ChangeLayout,
+    /// A flush has covered one of its databases.
+    was_flushed: bool,
 }
 
 impl Modes {
     /// Both lists ascend by number. The keys of a `frozen` database are being moved to the slots of another mode. They are not
     /// flushed or evicted, and those whose time has passed are only hidden.
     pub fn new(listed: Vec<Database>, frozen: Vec<Database>) -> Self {
-        Self { listed, frozen, spans_slots: false }
+        Self { listed, frozen, ..Self::default() }
     }
 
-    /// The modes for a transaction's copies of keys. The `unsharded` databases ascend by number, and have their homes.
+    /// The same during a change of mode. `was_flushed` is the first value of [`Self::was_flushed`].
+    #[must_use]
+    pub fn changing(self, change: ChangeLayout, was_flushed: bool) -> Self {
+        Self { change, was_flushed, ..self }
+    }
+
+    /// The modes for a transaction's copies of keys. The `unsharded` and mixed databases ascend by number, and have their homes.
     pub fn spanning(unsharded: Vec<Database>) -> Self {
-        Self { listed: unsharded, frozen: Vec::new(), spans_slots: true }
+        Self { listed: unsharded, spans_slots: true, ..Self::default() }
     }
 
     /// The modes for copies of keys in a cluster whose older nodes allow only sharded databases in transactions.
@@ -61,6 +72,46 @@ impl Modes {
     #[inline]
     pub fn slot_of(&self, database: Database, key: &[u8]) -> SlotId {
         self.of(database).unwrap_or(database).slot_of(key)
+    }
+
+    /// The running change of mode. Without one, it has no databases.
+    pub fn change(&self) -> &ChangeLayout {
+        &self.change
+    }
+
+    /// Where the keys of a database are, if it is part of that change.
+    #[inline]
+    pub fn split_of(&self, database: Database) -> Option<Split> {
+        self.change.databases.get(&database.get()).copied()
+    }
+
+    /// Whether a key in this slot is only a copy that a change of mode has made or left. Only that change may see or remove it.
+    #[inline]
+    pub fn is_stray(&self, slot: SlotId, database: Database, key: &[u8]) -> bool {
+        (!self.change.databases.is_empty() || !self.frozen.is_empty())
+            && self.is_stray_slowly(slot, database, key)
+    }
+
+    #[inline(never)]
+    fn is_stray_slowly(&self, slot: SlotId, database: Database, key: &[u8]) -> bool {
+        self.change.is_stray(slot, database, key)
+            || self.is_frozen(database) && self.slot_of(database, key) != slot
+    }
+
+    /// Whether all keys of a database in this slot are strays.
+    pub fn has_only_strays(&self, slot: SlotId, database: Database) -> bool {
+        self.split_of(database).is_some_and(|split| !split.has_strays_at_home() && split.has_strays_in(slot))
+    }
+
+    /// Notes a flush of the databases that `is_flushed` selects.
+    pub(crate) fn note_flush(&mut self, is_flushed: impl Fn(Database) -> bool) {
+        self.was_flushed |=
+            self.change.databases.keys().filter_map(|number| Database::new(*number)).any(is_flushed);
+    }
+
+    /// Whether a flush may have removed keys on only one side of the piece that is being copied.
+    pub fn was_flushed(&self) -> bool {
+        self.was_flushed
     }
 
     /// The databases whose keys are being moved.

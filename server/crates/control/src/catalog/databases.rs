@@ -1,11 +1,11 @@
-//! Lists the databases, and changes them between sharded and unsharded. [`crate::relocation`] moves their keys.
+//! Lists the databases, and changes them between sharded and unsharded. [`crate::mode_change`] moves their keys.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use carousel_cluster::config::{
-    ClusterState, ConfigCommand, ConfigReply, DatabaseChange, Feature, WantedModes,
+    ChangeOptions, ClusterState, ConfigCommand, ConfigReply, DatabaseChange, Feature, WantedModes,
 };
 use carousel_node::{NodeView, ShardSender};
 use carousel_protocol::NodeId;
@@ -82,6 +82,21 @@ pub(crate) fn change_note(state: &ClusterState) -> Option<String> {
     if modes.is_standalone && modes.is_default() {
         return Some("The cluster is standalone, but all its databases are sharded. If 'create' was interrupted, run 'mode standalone'.".into());
     }
+    if let Some(change) = &modes.change {
+        let status = change.status();
+        let numbers: Vec<_> = status.databases.iter().take(16).map(u16::to_string).collect();
+        let progress = match (&status.obstacle, change.is_followed) {
+            (_, true) => "This standby follows its source in that.".into(),
+            (Some(why), _) => format!("{} % are done, and the change waits: {why}.", status.percent()),
+            (None, _) => format!("{} % are done.", status.percent()),
+        };
+        let cancelled = if status.is_cancelled { "back " } else { "" };
+        return Some(format!(
+            "Databases are changing their mode {cancelled}to {} ({}), and serve meanwhile. {progress}",
+            status.mode,
+            numbers.join(", ")
+        ));
+    }
     let numbers: Vec<_> = modes.closed.iter().take(16).map(u16::to_string).collect();
     (!numbers.is_empty()).then(|| {
         format!(
@@ -93,7 +108,12 @@ pub(crate) fn change_note(state: &ClusterState) -> Option<String> {
 
 impl Control {
     /// Gives databases a mode, and lists all.
-    pub(crate) async fn databases(&self, mut wanted: WantedModes, dry_run: bool) -> Result<Databases> {
+    pub(crate) async fn databases(
+        &self,
+        mut wanted: WantedModes,
+        may_evict: bool,
+        dry_run: bool,
+    ) -> Result<Databases> {
         let (state, count) = (self.cluster()?, self.view.settings().databases);
         let modes = &state.databases;
         if let Some(last) = wanted.numbers.last().filter(|last| **last >= count) {
@@ -104,7 +124,11 @@ impl Control {
             wanted.numbers = (0..count).collect();
         }
         if !wanted.numbers.is_empty() && modes.is_changing() {
-            return Err(DatabaseError::Busy.into());
+            if dry_run {
+                return Err(DatabaseError::Busy.into());
+            }
+            self.join_mode_change(&state, &wanted, may_evict).await?;
+            return self.list_databases().await;
         }
         wanted.is_standalone.take_if(|is_standalone| *is_standalone == modes.is_standalone);
         wanted.numbers.retain(|number| {
@@ -113,23 +137,49 @@ impl Control {
                 || wanted.homes.get(number).is_some_and(|slot| Some(slot) != home)
         });
         if wanted.numbers.is_empty() && wanted.is_standalone.is_none() {
-            return self.list_databases(count).await;
+            return self.list_databases().await;
         }
+        if wanted.is_standalone == Some(true) && !state.shard_ports.is_empty() {
+            return Err(DatabaseError::ShardPorts.into());
+        }
+        let options = ChangeOptions { may_evict, ..ChangeOptions::default() };
+        let mut estimate = None;
+        if !state.supports(Feature::OnlineModeChange) {
+            self.change_as_older_nodes_do(&state, wanted, dry_run).await?;
+        } else if dry_run {
+            estimate = Some(self.rehearse_mode_change(&wanted, options).await?);
+        } else {
+            // A database gets another home by way of being sharded.
+            let rehomed = wanted
+                .numbers
+                .iter()
+                .filter(|number| wanted.is_unsharded && modes.homes.contains_key(number));
+            let first = WantedModes { numbers: rehomed.copied().collect(), ..WantedModes::default() };
+            if !first.numbers.is_empty() {
+                self.change_modes(&first, options).await?;
+            }
+            self.change_modes(&wanted, options).await?;
+        }
+        let mut list = self.list_databases().await?;
+        list.estimate = estimate;
+        Ok(list)
+    }
+
+    async fn change_as_older_nodes_do(
+        &self,
+        state: &ClusterState,
+        wanted: WantedModes,
+        dry_run: bool,
+    ) -> Result<()> {
         if state.supports(Feature::Relocation) {
             let _driving = self.relocating.try_lock().map_err(|_| DatabaseError::Busy)?;
-            relocation::check_cluster(self, &state, &wanted).await?;
-            if !dry_run {
-                relocation::relocate(self, wanted).await?;
-            }
-        } else {
-            state.require(Feature::Unsharded)?;
-            // A database that is in use is not even closed for a moment.
-            self.until_empty(&wanted.numbers).await?;
-            if !dry_run {
-                self.change_empty(wanted).await?;
-            }
+            relocation::check_cluster(self, state, &wanted).await?;
+            return if dry_run { Ok(()) } else { relocation::relocate(self, wanted).await };
         }
-        self.list_databases(count).await
+        state.require(Feature::Unsharded)?;
+        // A database that is in use is not even closed for a moment.
+        self.until_empty(&wanted.numbers).await?;
+        if dry_run { Ok(()) } else { self.change_empty(wanted).await }
     }
 
     /// Changes the mode of empty databases in a cluster that has no relocations yet.
@@ -210,10 +260,10 @@ impl Control {
     }
 
     /// Asking the members also makes sure that they route by the listed modes.
-    async fn list_databases(&self, count: u16) -> Result<Databases> {
+    pub(crate) async fn list_databases(&self) -> Result<Databases> {
         let (state, mut list) = (self.cluster()?, Databases::default());
         let (usage, silent) = self.usage(&state).await;
-        for number in 0..count {
+        for number in 0..self.view.settings().databases {
             let (home, usage) =
                 (state.databases.homes.get(&number), usage.get(&number).copied().unwrap_or_default());
             let mut status = DatabaseStatus::default();
@@ -228,6 +278,8 @@ impl Control {
             silent.iter().map(|node| format!("{node} does not answer, so its keys are not counted.")),
         );
         list.notes.extend(change_note(&state));
+        list.changes_online = state.supports(Feature::OnlineModeChange);
+        list.mode_change = state.databases.change.as_ref().map(|change| change.status());
         list.is_standalone = state.databases.is_standalone;
         if !list.is_standalone && !state.databases.homes.is_empty() && !self.view.settings().has_proxy_port()
         {

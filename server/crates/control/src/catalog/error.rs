@@ -17,36 +17,15 @@ pub(crate) enum DatabaseError {
     #[error("{node} does not answer, and a change of mode needs all nodes")]
     Silent { node: String },
     #[error(
-        "{node} is catching up, and a change of mode needs all copies. Nothing was changed; try again afterwards"
-    )]
-    CatchingUp { node: String },
-    #[error("slots are moving. Nothing was changed; try again after 'status --wait'")]
-    SlotsMove,
-    #[error(
         "database {number} has keys, and only an empty one can change its mode until all nodes are upgraded. Nothing was \
          changed; 'status' lists the remaining nodes"
     )]
     HasKeys { number: u16 },
     #[error(
-        "database {number} has open sessions (CO.OPEN), which cannot move to other slots, and neither can their locks. Stop \
+        "database {number} has open sessions (CO.OPEN), which cannot move to other slots until all nodes are upgraded. Stop \
          their clients, and try again when the sessions have ended"
     )]
     HasSessions { number: u16 },
-    #[error(
-        "the keys do not fit on {node}: it needs {needed_mib} MiB for the new copy beside the old one, and has {free_mib} MiB \
-         free. Nothing was changed; {remedy}"
-    )]
-    NoMemory { node: String, needed_mib: u64, free_mib: u64, remedy: &'static str },
-    #[error(
-        "the disk of {node} is too full: the new copy needs {needed_mib} MiB, and its logs have {free_mib} MiB left. Nothing \
-         was changed; free some space there"
-    )]
-    NoDisk { node: String, needed_mib: u64, free_mib: u64 },
-    #[error(
-        "{node} has failed or restarted, and has yet to get its slots back, which would interrupt the change. Nothing was \
-         changed; try again when 'status' shows it with its primary slots"
-    )]
-    Failback { node: String },
     #[error(
         "a standalone cluster has no shard endpoints. Nothing was changed; restart the nodes without announce-shards"
     )]
@@ -62,6 +41,86 @@ pub(crate) enum DatabaseError {
     Unfinished { why: String },
     #[error("some slots are not served; see 'status'")]
     SlotsDown,
+    #[error("{}. Nothing was changed; {}", .0, .0.remedy())]
+    Hindered(Obstacle),
+    #[error(
+        "the change has made no progress for {seconds} s: {why}. The databases serve, and the change goes on by itself when it \
+         can. 'status' shows it. 'database cancel' takes a change back, and its own command resumes a cancelled one"
+    )]
+    Stalled { seconds: u64, why: String },
+    #[error("the change was cancelled, and the databases have the mode that they had")]
+    Cancelled,
+    #[error("the change was resumed after the cancel, and the databases have their new mode")]
+    Resumed,
+    #[error("this cluster is no standby, so it cannot take the layout of another")]
+    NoStandby,
+}
+
+/// Why a change of mode cannot begin, or must wait.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Obstacle {
+    #[error("{node} is catching up, and a change of mode needs all copies")]
+    CatchingUp { node: String },
+    #[error("slots are moving")]
+    SlotsMove,
+    #[error(
+        "{node} has failed or restarted, and has yet to get its slots back, which would interrupt the change"
+    )]
+    Failback { node: String },
+    #[error("the cluster is a standby, whose databases follow those of its source")]
+    Standby,
+    #[error("open sessions (CO.OPEN) cannot move to other slots, and neither can their locks: {}", .0.join("; "))]
+    Sessions(Vec<String>),
+    #[error(
+        "the keys do not fit on {node}: it needs {needed_mib} MiB for {what}, and has {free_mib} MiB free"
+    )]
+    NoMemory { node: String, what: String, needed_mib: u64, free_mib: u64, limit: MemoryLimit },
+    #[error(
+        "the disk of {node} is too full: {what} needs {needed_mib} MiB, and its logs have {free_mib} MiB left"
+    )]
+    NoDisk { node: String, what: String, needed_mib: u64, free_mib: u64 },
+}
+
+/// What limits the memory of a node.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, serde::Serialize, serde::Deserialize)]
+pub(crate) enum MemoryLimit {
+    Machine,
+    Maxmemory,
+    /// `maxmemory`, with a policy that evicts.
+    Cache,
+}
+
+impl Obstacle {
+    /// What the operator can do.
+    pub(crate) fn remedy(&self) -> &'static str {
+        match self {
+            Self::CatchingUp { .. } => "try again afterwards",
+            Self::SlotsMove => "try again after 'status --wait'",
+            Self::Failback { .. } => "try again when 'status' shows it with its primary slots",
+            Self::Standby => "change the source, or promote the standby",
+            Self::Sessions(_) => "restart their clients, or stop those until the change has ended",
+            Self::NoMemory { limit: MemoryLimit::Machine, .. } => "give its machine or container more memory",
+            Self::NoMemory { limit: MemoryLimit::Maxmemory, .. } => "raise its maxmemory",
+            Self::NoMemory { limit: MemoryLimit::Cache, .. } => {
+                "raise its maxmemory, or let it evict for each piece with --evict"
+            }
+            Self::NoDisk { .. } => "free some space there",
+        }
+    }
+
+    /// What the operator is told while a change waits.
+    pub(crate) fn while_waiting(&self) -> String {
+        match self {
+            Self::CatchingUp { .. } | Self::SlotsMove | Self::Failback { .. } => self.to_string(),
+            _ => format!("{self}; {}", self.remedy()),
+        }
+    }
+}
+
+impl From<Obstacle> for crate::error::RequestError {
+    fn from(obstacle: Obstacle) -> Self {
+        DatabaseError::Hindered(obstacle).into()
+    }
 }
 
 /// Why `CONFIG SET` has failed. The first four are in Redis' words, which clients know.

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use carousel_admin::control_request::QuorumOptions;
 use carousel_cluster::config::{
-    ClusterState, ConfigCommand, ConfigReply, PEER_VERSION, Quorums, WantedModes, apply,
+    ChangeOptions, ClusterState, ConfigCommand, ConfigReply, PEER_VERSION, Quorums, WantedModes, apply,
 };
 use carousel_cluster::moves;
 use carousel_cluster::placement::{PlacementMember, initial_placement};
@@ -21,12 +21,14 @@ use carousel_raft::CreateError;
 use futures::future::join_all;
 use tokio::time::Instant;
 
+use crate::catalog::error::DatabaseError;
 use crate::dispatch::PROPOSE_TIMEOUT;
 use crate::error::{RequestError, Result};
 use crate::membership::error::{CallError, FoundingError};
 use crate::membership::join::{DEFAULT_REPLICAS, Newcomer};
 use crate::membership::probe::call_within;
 use crate::membership::sizes::Measurement;
+use crate::mode_change::survey::check_lone_node;
 use crate::node_rpc::NodeStats;
 use crate::relocation::member::HeldRequests;
 use crate::relocation::{Coordinator, check_founder};
@@ -98,39 +100,89 @@ impl Control {
         let cluster_id = NodeId(carousel_runtime::random::random_bytes());
         let placed_on = holder.map_or(nodes, std::slice::from_ref);
         let placement: Vec<_> = placed_on.iter().map(placement_member).collect();
-        let mut command = ConfigCommand::CreateVersioned {
+        let slots = slots.unwrap_or_else(|| initial_placement(&placement, replicas));
+        let command_for = |members: &[Newcomer]| ConfigCommand::CreateVersioned {
             peer_version: PEER_VERSION,
             hash_seed: self.view.hash_seed(),
             cluster_id,
-            members: nodes.iter().map(|node| node.spec.clone()).collect(),
-            slots: slots.unwrap_or_else(|| initial_placement(&placement, replicas)),
+            members: members.iter().map(|node| node.spec.clone()).collect(),
+            slots: slots.clone(),
             replicas,
             write_quorum,
         };
         if holder.is_some() {
-            check_keys_fit(&command, nodes)?;
+            check_keys_fit(&command_for(nodes), nodes)?;
         }
-        let mut standalone = None;
-        if mode == Mode::Standalone {
-            let wanted = WantedModes {
-                numbers: (0..self.view.settings().databases).collect(),
-                is_unsharded: true,
-                ..WantedModes::default()
-            };
-            check_founder(self, &placed_on[0].address, &wanted).await?;
-            let driving = self.relocating.lock().await;
-            standalone =
-                Some((driving, HeldRequests::begin(&self.view, &self.shards, &wanted.numbers).await));
-            command =
-                ConfigCommand::CreateStandalone { create: Box::new(command), coordinator: self.me, wanted };
+        if mode == Mode::Standalone && self.view.settings().announced_shard_ports().is_some() {
+            return Err(DatabaseError::ShardPorts.into());
         }
-        self.reserve_newcomers(nodes, holder.is_some()).await?;
         let not_spread = |why: FoundingError| match holder {
             Some(holder) if nodes.len() > 1 => {
                 FoundingError::NotSpread { why: why.into(), address: holder.address.clone() }
             }
             _ => why,
         };
+        let numbers = (0..self.view.settings().databases).collect();
+        let wanted = WantedModes { numbers, is_unsharded: true, ..WantedModes::default() };
+        let unsharded = match (mode, holder) {
+            (Mode::Sharded, _) => {
+                self.found(command_for(nodes), nodes, holder.is_some(), &not_spread).await?;
+                Ok(())
+            }
+            // No key has to move, so requests simply wait until the cluster is ready for them.
+            (Mode::Standalone, None) => {
+                check_founder(self, &wanted).await?;
+                let _driving = self.relocating.lock().await;
+                let _held = HeldRequests::begin(&self.view, &self.shards, &wanted.numbers).await;
+                let create = Box::new(command_for(nodes));
+                let command = ConfigCommand::CreateStandalone { create, coordinator: self.me, wanted };
+                self.found(command, nodes, false, &not_spread).await?;
+                let id = self.cluster()?.databases.closed_at;
+                Box::pin(Coordinator { control: self, id }.run()).await
+            }
+            // A cluster of one member serves its clients as a lone node does, so the others join after the change.
+            (Mode::Standalone, Some(holder)) => {
+                check_lone_node(self, &holder.address, &wanted.numbers).await?;
+                self.found(command_for(placed_on), placed_on, true, &not_spread).await?;
+                let wanted = WantedModes { is_standalone: Some(true), ..wanted };
+                let options = ChangeOptions { prefers_one_piece: true, ..ChangeOptions::default() };
+                let unsharded = Box::pin(self.change_modes(&wanted, options)).await;
+                for node in nodes.iter().filter(|node| node.spec.id != self.me) {
+                    let added = Box::pin(self.add_member(node.address.clone())).await;
+                    added.map_err(|why| FoundingError::NotAdded {
+                        address: node.address.clone(),
+                        why: why.without_code(),
+                    })?;
+                }
+                unsharded
+            }
+        };
+        let state = self.cluster()?;
+        let mut notes = notes(&state);
+        if let Some(holder) = holder.filter(|_| nodes.len() > 1) {
+            self.start_first_rebalance()
+                .await
+                .map_err(|why| not_spread(FoundingError::FirstRebalance(why.into())))?;
+            notes.push(format!(
+                "{} keeps its keys, and a rebalance is copying them to the other nodes. A slot has one copy until it has been \
+                 moved; 'status --wait' follows the progress.",
+                holder.address
+            ));
+        }
+        unsharded.map_err(|why| FoundingError::StillSharded { why: why.without_code() })?;
+        let nodes = self.node_statuses(&state, &BTreeMap::new());
+        Ok(Created { cluster_id: cluster_id.to_string(), nodes, replicas, write_quorum, notes })
+    }
+
+    /// Creates the cluster of these nodes. `not_spread` completes an error after which the cluster may exist.
+    async fn found(
+        self: &Arc<Self>,
+        command: ConfigCommand,
+        nodes: &[Newcomer],
+        has_keys: bool,
+        not_spread: &(impl Fn(FoundingError) -> FoundingError + Sync),
+    ) -> Result<()> {
+        self.reserve_newcomers(nodes, has_keys).await?;
         match self.group.create(command, PROPOSE_TIMEOUT).await {
             Ok(_) => {}
             Err(error @ (CreateError::Refused(_) | CreateError::Exists(_))) => {
@@ -146,27 +198,7 @@ impl Control {
                 tracing::warn!("{why}");
             }
         }
-        let state = self.cluster()?;
-        let relocated = match standalone {
-            Some(_guards) => {
-                Box::pin(Coordinator { control: self, id: state.databases.closed_at }.run()).await
-            }
-            None => Ok(()),
-        };
-        let mut notes = notes(&state);
-        if let Some(holder) = holder.filter(|_| nodes.len() > 1) {
-            self.start_first_rebalance()
-                .await
-                .map_err(|why| not_spread(FoundingError::FirstRebalance(why.into())))?;
-            notes.push(format!(
-                "{} keeps its keys, and a rebalance is copying them to the other nodes. A slot has one copy until it has been \
-                 moved; 'status --wait' follows the progress.",
-                holder.address
-            ));
-        }
-        relocated.map_err(|why| FoundingError::StillSharded { why: why.without_code() })?;
-        let nodes = self.node_statuses(&state, &BTreeMap::new());
-        Ok(Created { cluster_id: cluster_id.to_string(), nodes, replicas, write_quorum, notes })
+        Ok(())
     }
 
     /// Retries for a while, because new members count as unreachable until their first answer.

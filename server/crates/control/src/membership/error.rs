@@ -70,6 +70,11 @@ pub(crate) enum FoundingError {
     )]
     StillSharded { why: String },
     #[error(
+        "the cluster was created, but {address} has not joined it. Run 'cluster-admin add-node' for each node that 'status' \
+         lacks, and then 'rebalance'. The cause: {why}"
+    )]
+    NotAdded { address: String, why: String },
+    #[error(
         "{first} and {second} both hold keys, and only one node can bring keys into a new cluster: if those of a node are \
          not needed, FLUSHALL it first"
     )]

@@ -198,6 +198,11 @@ impl Control {
 
     pub(crate) async fn add_node(self: &Arc<Self>, address: String) -> Result<Added> {
         let _one_at_a_time = self.joining.lock().await;
+        self.add_member(address).await
+    }
+
+    /// The caller has [`Control::joining`].
+    pub(super) async fn add_member(self: &Arc<Self>, address: String) -> Result<Added> {
         let state = self.cluster()?;
         let newcomers = self.probe_newcomers(&[address]).await?;
         let Newcomer { address, spec, .. } = &newcomers[0];

@@ -11,6 +11,7 @@ use carousel_node::clock::now;
 use carousel_protocol::NodeId;
 use carousel_protocol::admin::is_cluster_wide_setting;
 use carousel_protocol::feed::{Cut, Positions, Sources};
+use carousel_protocol::mode_change::CutWithLayout;
 use carousel_runtime::random::random_bytes;
 use carousel_settings::{Settings, TABLE};
 use carousel_shard::feed::cut::{CutAnswer, CutAttempt, ROUNDS, join_positions};
@@ -88,8 +89,13 @@ impl Control {
         })
     }
 
-    /// `reached` is the last moment that the caller has stored, for the metrics.
-    pub(crate) async fn cut(&self, reached: Option<(Follower, u64)>) -> Result<Cut> {
+    /// `reached` is the last moment that the caller has stored, for the metrics. Only a caller that `knows_strays` gets a cut
+    /// during a change of mode.
+    pub(crate) async fn cut(
+        &self,
+        reached: Option<(Follower, u64)>,
+        knows_strays: bool,
+    ) -> Result<CutWithLayout> {
         if let Some((follower, unix_ms)) = reached {
             // A moment in the future is from a clock that has been corrected since.
             let later = |known: u64| (unix_ms > known || known > now().unix_ms).then_some(unix_ms);
@@ -103,15 +109,18 @@ impl Control {
         for patience_ms in PATIENCE_MS {
             let (state, began) = (self.source_state()?, Instant::now());
             let id = u64::from_le_bytes(random_bytes());
-            match self.try_cut(&state, CutAttempt { id, patience_ns: patience_ms * 1_000_000 }).await {
+            let attempt = CutAttempt { id, patience_ns: patience_ms * 1_000_000 };
+            match self.try_cut(&state, attempt, knows_strays).await {
                 Ok((unix_ms, positions)) => {
-                    return Ok(Cut {
+                    let cut = Cut {
                         id: state.cluster_id.unwrap_or(self.me).to_string(),
                         unix_ms,
                         positions: positions.to_text(),
                         settings: cluster_wide_settings(&self.view.settings(), &state),
                         homes: state.databases.homes.clone(),
-                    });
+                    };
+                    let change = state.databases.change.as_ref().map(|change| change.layout.clone());
+                    return Ok(CutWithLayout { cut, change });
                 }
                 Err(why) => {
                     tracing::debug!("a cut has failed: {why}");
@@ -133,13 +142,23 @@ impl Control {
         Ok(state)
     }
 
-    async fn try_cut(&self, state: &ClusterState, attempt: CutAttempt) -> Result<(u64, Positions), CutError> {
-        // No key is copied before this node has heard of the change, so its own state tells.
-        let check_modes = || match state.databases.is_changing()
-            || self.group.state().borrow().databases != state.databases
-        {
-            true => Err(CutError::ModeChange),
-            false => Ok(()),
+    async fn try_cut(
+        &self,
+        state: &ClusterState,
+        attempt: CutAttempt,
+        knows_strays: bool,
+    ) -> Result<(u64, Positions), CutError> {
+        // No key is copied, and no piece is switched, before this node has heard of that. So its own state tells.
+        let check_modes = || {
+            let (before, now) = (&state.databases, &self.group.state().borrow().databases.clone());
+            let is_same = before.layout_version() == now.layout_version();
+            let is_known = match (&before.change, &now.change) {
+                (Some(before), Some(now)) => {
+                    knows_strays && before.layout == now.layout && !before.is_paused() && !now.is_paused()
+                }
+                _ => !before.is_changing(),
+            };
+            if is_same && is_known { Ok(()) } else { Err(CutError::ModeChange) }
         };
         check_modes()?;
         let mut nodes: Vec<_> = state.slots.runs().iter().map(|run| run.primary()).collect();

@@ -1,95 +1,63 @@
 //! What is checked before a relocation makes any client wait.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
-use carousel_cluster::config::{ClusterState, Feature, WantedModes};
+use carousel_cluster::config::{ClusterState, WantedModes};
 use carousel_protocol::{NodeId, SlotId};
 use carousel_shard::relocation::Coordination;
-use tokio::time::timeout;
 
+use super::ask_all;
 use super::member::{Task, coordination_here};
-use super::space::FreeSpace;
-use super::{ANSWER_TIMEOUT, ask_all, until_state};
 use crate::catalog::databases::Usage;
-use crate::catalog::error::DatabaseError;
+use crate::catalog::error::{DatabaseError, MemoryLimit, Obstacle};
 use crate::error::Result;
-use crate::node_rpc::{NodeReply, NodeRequest, ask, stats_here};
+use crate::mode_change::survey::check_members;
 use crate::run::Control;
 
 /// What a sharded database takes in each slot, besides its keys.
 const TABLE_BYTES: u64 = 256;
-/// A failback that is due is worth a short wait.
-const FAILBACK_PATIENCE: Duration = Duration::from_secs(3);
+/// A cache must not evict for the new copy, so the estimate of its size has this margin.
+const MARGIN_PERCENT: u64 = 20;
 
 pub(crate) async fn check_cluster(
     control: &Control,
     state: &ClusterState,
     wanted: &WantedModes,
 ) -> Result<()> {
-    if wanted.is_standalone == Some(true) && !state.shard_ports.is_empty() {
-        return Err(DatabaseError::ShardPorts.into());
-    }
     let mut usage = control.usage_of_all(state).await?;
     usage.retain(|number, usage| wanted.numbers.contains(number) && usage.keys > 0);
     check_sessions(&ask_all(control, Task::Report).await?, &wanted.numbers)?;
     if usage.is_empty() {
         return Ok(());
     }
-    if state.plan.is_some() {
-        return Err(DatabaseError::SlotsMove.into());
-    }
-    let added = added_bytes(state, wanted, &usage);
-    let all_stats = control.stats(state).await;
-    for id in state.members.keys() {
-        let node = state.address_of(*id);
-        match all_stats.get(id) {
-            None => return Err(DatabaseError::Silent { node }.into()),
-            Some(stats) if stats.catching_up => return Err(DatabaseError::CatchingUp { node }.into()),
-            Some(stats) => free_space_of(control, state, *id).await?.check(
-                node,
-                stats,
-                added.get(id).copied().unwrap_or(0),
-            )?,
+    let all_stats = check_members(control, ClusterState::pending_failback).await?;
+    for (id, added) in added_bytes(state, wanted, &usage) {
+        let Some(stats) = all_stats.get(&id).filter(|stats| stats.bytes_max > 0) else { continue };
+        let needed = added + added * MARGIN_PERCENT / 100;
+        let free = stats.bytes_max.saturating_sub(stats.bytes);
+        if needed > free {
+            return Err(Obstacle::NoMemory {
+                node: state.address_of(id),
+                what: "the new copy beside the old one".into(),
+                needed_mib: needed.div_ceil(1 << 20),
+                free_mib: free >> 20,
+                limit: MemoryLimit::Maxmemory,
+            }
+            .into());
         }
     }
-    let _ =
-        timeout(FAILBACK_PATIENCE, until_state(control, |state| state.pending_failback().is_none())).await;
-    match control.cluster()?.pending_failback() {
-        Some(node) => Err(DatabaseError::Failback { node: state.address_of(node) }.into()),
-        None => Ok(()),
-    }
+    Ok(())
 }
 
-/// As [`check_cluster`], on the lone node that is about to create a standalone cluster.
-pub(crate) async fn check_founder(control: &Control, address: &str, wanted: &WantedModes) -> Result<()> {
-    if control.view.settings().announced_shard_ports().is_some() {
-        return Err(DatabaseError::ShardPorts.into());
-    }
-    check_sessions(&coordination_here(&control.shards).await.unwrap_or_default(), &wanted.numbers)?;
-    let stats = stats_here(&control.view, &control.shards).await;
-    Ok(FreeSpace::here(&control.view).check(
-        address.into(),
-        &stats,
-        if stats.keys > 0 { stats.bytes } else { 0 },
-    )?)
+/// As [`check_cluster`], on a lone node without keys that is about to create a standalone cluster.
+pub(crate) async fn check_founder(control: &Control, wanted: &WantedModes) -> Result<()> {
+    Ok(check_sessions(&coordination_here(&control.shards).await.unwrap_or_default(), &wanted.numbers)?)
 }
 
 pub(super) fn check_sessions(found: &Coordination, numbers: &BTreeSet<u16>) -> Result<(), DatabaseError> {
     match found.with_sessions.intersection(numbers).next() {
         Some(&number) => Err(DatabaseError::HasSessions { number }),
         None => Ok(()),
-    }
-}
-
-/// Unknown until all nodes can report it.
-async fn free_space_of(control: &Control, state: &ClusterState, node: NodeId) -> Result<FreeSpace> {
-    if !state.supports(Feature::FreeSpace) {
-        return Ok(FreeSpace::default());
-    }
-    match ask(&control.group, node, &NodeRequest::FreeSpace, ANSWER_TIMEOUT).await {
-        Ok(NodeReply::FreeSpace(free)) => Ok(free),
-        _ => Err(DatabaseError::Silent { node: state.address_of(node) }.into()),
     }
 }
 

@@ -5,16 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use carousel_cluster::config::{ClusterState, Relocation, RelocationStage};
-use carousel_node::{MapView, NodeView, ShardSender, ToShard};
+use carousel_node::{MapView, NodeView, ShardSender};
 use carousel_shard::relocation::Coordination;
-use futures::channel::oneshot;
-use futures::future::{join_all, try_join_all};
 use serde::{Deserialize, Serialize};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::timeout;
 
-const POLL: Duration = Duration::from_millis(1);
-/// How long a drain waits for the clients of other databases, which may just have selected those.
-const BYSTANDERS_PATIENCE: Duration = Duration::from_millis(50);
+use crate::mode_change::member::{await_version, drain, sync_logs};
 
 /// A task, to be done once the node has this version of the state. The answer is its [`Coordination`] afterwards.
 #[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
@@ -39,24 +35,11 @@ pub(crate) async fn answer(
     shards: &[ShardSender],
     question: Question,
 ) -> Option<Coordination> {
-    let arrived = async {
-        while view.map().state.version < question.version {
-            sleep(POLL).await;
-        }
-    };
-    timeout(super::ANSWER_TIMEOUT, arrived).await.ok()?;
+    await_version(view, question.version).await?;
     match question.task {
         Task::Report => {}
         Task::Drain(patience) => drop(timeout(patience, drain(view, shards)).await),
-        Task::Sync if !view.settings().appendonly => {}
-        Task::Sync => {
-            let sync = |shard: &ShardSender| {
-                let (reply, synced) = oneshot::channel();
-                shard.send(ToShard::Sync(reply));
-                synced
-            };
-            try_join_all(shards.iter().map(sync)).await.ok()?;
-        }
+        Task::Sync => sync_logs(view, shards).await?,
     }
     coordination_here(shards).await
 }
@@ -67,26 +50,6 @@ pub(super) async fn coordination_here(shards: &[ShardSender]) -> Option<Coordina
         all.merge(shard.ask(|core| Coordination::of(&core.tables)).await.ok()?);
     }
     Some(all)
-}
-
-/// Waits for the requests that clients have begun before the map that is published now.
-async fn drain(view: &NodeView, shards: &[ShardSender]) {
-    // A thread answers between two batches, and its next batch sees that map.
-    join_all(shards.iter().map(|shard| shard.ask(|_| ()))).await;
-    let closed = view.map().state.databases.closed.clone();
-    let began = Instant::now();
-    for client in view.clients().all() {
-        let matters = || {
-            view.clients().get(client.id).is_some()
-                && (closed.contains(&client.database_number()) || began.elapsed() < BYSTANDERS_PATIENCE)
-        };
-        for requests in [&client.awaited, &client.relayed] {
-            let period = requests.period();
-            while period.is_some() && requests.period() == period && matters() {
-                sleep(POLL).await;
-            }
-        }
-    }
 }
 
 /// Holds back all requests on keys of a lone node, until it has a cluster's map or this is dropped. A request that began on

@@ -1,9 +1,9 @@
 //! Takes a [relocation](carousel_cluster::config::Relocation) through its stages, and ends one whose coordinator has failed.
+//!
+//! This is the change of mode of a cluster that has nodes of version 0.3.0. [`crate::mode_change`] has the present one.
 
 mod checks;
 pub(crate) mod member;
-mod sickness;
-pub(crate) mod space;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,30 +11,27 @@ use std::time::Duration;
 use carousel_cluster::config::{
     ClusterState, DatabaseChange, RELOCATION_DISTURBED, RelocationChange, WantedModes,
 };
-use carousel_node::ToShard;
+use carousel_node::ModeWork;
 use carousel_protocol::NodeId;
 use carousel_shard::relocation::Coordination;
-use futures::channel::oneshot;
-use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 
 pub(crate) use self::checks::{check_cluster, check_founder};
 use self::member::{Question, Task};
-use self::sickness::{TROUBLE_PATIENCE, until_sick};
 use crate::catalog::error::DatabaseError;
 use crate::error::{RequestError, Result};
-use crate::node_rpc::{NodeReply, NodeRequest, ask};
+use crate::mode_change::member::{ANSWER_TIMEOUT, SYNC_TIMEOUT, ask_members};
+use crate::mode_change::sickness::{TROUBLE_PATIENCE, until_sick};
+use crate::mode_change::{RETRY_PAUSE, until_state, work_at_shard};
+use crate::node_rpc::{NodeReply, NodeRequest};
 use crate::run::Control;
 
 /// How long a node waits for the requests that began before writes were held back, and before reads were. One that takes
 /// longer gets `TRYAGAIN`.
 const WRITES_PATIENCE: Duration = Duration::from_secs(5);
 const READS_PATIENCE: Duration = Duration::from_secs(1);
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
-const SYNC_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long an operator waits for a sweep that keeps failing. The attempts go on after that.
 const SWEEP_PATIENCE: Duration = Duration::from_secs(20);
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// Changes the modes of databases. The caller has [`Control::relocating`].
 pub(crate) async fn relocate(control: &Control, wanted: WantedModes) -> Result<()> {
@@ -117,11 +114,9 @@ impl Coordinator<'_> {
         self.control.cluster()
     }
 
-    /// Copies or sweeps, as the state's stage says. A shard's thread does that, because it has links to all primaries.
+    /// Copies or sweeps, as the state's stage says.
     async fn move_keys(&self, state: Arc<ClusterState>) -> Result<()> {
-        let (reply, outcome) = oneshot::channel();
-        self.control.shards[0].send(ToShard::Relocate { state, reply });
-        outcome.await.map_err(|_| RequestError::Stopping)?.map_err(RequestError::Reply)
+        work_at_shard(self.control, ModeWork::Relocate(state)).await.map(drop)
     }
 }
 
@@ -134,25 +129,14 @@ async fn ask_all(control: &Control, task: Task) -> Result<Coordination> {
         Task::Report => ANSWER_TIMEOUT,
         Task::Sync => SYNC_TIMEOUT,
     };
-    let ask_node = async |node: NodeId| {
-        tokio::select! {
-            reply = ask(&control.group, node, &request, timeout) => reply.ok(),
-            () = until_sick(control, node) => None,
-        }
-    };
-    let answers = join_all(state.members.keys().copied().map(ask_node).collect::<Vec<_>>()).await;
     let mut all = Coordination::default();
-    for (node, answer) in state.members.keys().zip(answers) {
+    for (node, answer) in ask_members(control, &state, &request, timeout).await {
         match answer {
             Some(NodeReply::Relocation(Some(found))) => all.merge(found),
-            _ => return Err(DatabaseError::Silent { node: state.address_of(*node) }.into()),
+            _ => return Err(DatabaseError::Silent { node: state.address_of(node) }.into()),
         }
     }
     Ok(all)
-}
-
-async fn until_state(control: &Control, holds: impl Fn(&ClusterState) -> bool) {
-    drop(control.group.state().wait_for(|state| holds(state)).await);
 }
 
 /// Ends the relocations that nobody drives: this node's own after a restart, and those of a sick node. Runs as long as the config group.

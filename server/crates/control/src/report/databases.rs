@@ -191,15 +191,16 @@ impl DatabaseFigures {
             let coverage = run.map_or(all_slots, |run| self.coverage(std::slice::from_ref(run)));
             let usage = self.usage.get(&number).copied().unwrap_or_default();
             let rate = self.rates.get(&number).copied();
-            let database_state = if state.databases.closed.contains(&number) {
-                State::ChangingMode
-            } else if target.is_some() || home.is_none() && !targets.is_empty() {
-                State::Moving
-            } else if coverage.copies < copies_wanted {
-                State::LacksACopy
-            } else {
-                State::Served
-            };
+            let database_state =
+                if state.databases.closed.contains(&number) || state.databases.split_of(number).is_some() {
+                    State::ChangingMode
+                } else if target.is_some() || home.is_none() && !targets.is_empty() {
+                    State::Moving
+                } else if coverage.copies < copies_wanted {
+                    State::LacksACopy
+                } else {
+                    State::Served
+                };
             DatabaseReport {
                 number,
                 slot: home.map(SlotId::get),

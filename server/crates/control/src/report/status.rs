@@ -33,6 +33,7 @@ impl Control {
         health.failed_logs = failed_logs.iter().map(NodeId::to_string).collect();
         health.move_pace = move_pace;
         health.is_standalone = state.databases.is_standalone;
+        health.mode_change = state.databases.change.as_ref().map(|change| change.status());
         self.add_problems(&mut health, answering, STATS_TIMEOUT).await;
         health.not_ready = self.view.unready().map(|reason| reason.summary().into());
         figures.with_health(health, &state)

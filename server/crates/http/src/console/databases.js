@@ -3,7 +3,7 @@
 import { bar, byId, fill, html, swatch } from "./dom.js";
 import { UNKNOWN, bytes, count, databaseNames, plural } from "./format.js";
 
-/** @import {Cluster, Database, Overview, Verdict} from "./model.js" */
+/** @import {Cluster, Database, ModeChange, Overview, Verdict} from "./model.js" */
 
 const COLUMNS = ["Database", "State", "Primary", "Copies", "Keys", "Size", "Requests/s"];
 
@@ -37,7 +37,7 @@ export function drawDatabases({ status, members }, cluster) {
   fill("databases-head", used.length > 0 ? [html("tr", "", ...COLUMNS.map((name) => html("th", "", name)))] : []);
   fill(
     "databases",
-    used.map((database) => row(database, cluster, busiest)),
+    used.map((database) => row(database, cluster, busiest, status?.mode_change)),
   );
   const empty = databases.filter((database) => !database.is_used);
   const text = used.length > 0 ? `Empty: ${databaseNames(empty)}.` : "All databases are empty.";
@@ -57,8 +57,9 @@ function colourOf({ members }, address) {
  * @param {Database} database
  * @param {Cluster} cluster
  * @param {number} busiest the highest rate of any database
+ * @param {ModeChange | undefined} change
  */
-function row(database, cluster, busiest) {
+function row(database, cluster, busiest, change) {
   const { label, tone } = STATES[database.state];
   const primary = database.nodes.at(0);
   const successor = database.moves_to.at(0) ?? primary;
@@ -68,7 +69,7 @@ function row(database, cluster, busiest) {
   const rate = database.requests_per_s;
   const cells = [
     [html("b", "", `Database ${database.number}`), ...mode],
-    [html("span", `badge ${tone}`, label)],
+    [html("span", `badge ${tone}`, label), ...(change?.databases.includes(database.number) ? progress(change) : [])],
     [html("span", "route", swatch(colour, primary ?? "all nodes"), ...handOver)],
     [copies(database, cluster)],
     [database.keys === null ? UNKNOWN : count(database.keys)],
@@ -77,6 +78,18 @@ function row(database, cluster, busiest) {
   ].map((children) => html("td", "", ...children));
   cells.forEach((cell, index) => (cell.dataset.label = COLUMNS[index]));
   return html("tr", "", ...cells);
+}
+
+/**
+ * How far a change of mode is.
+ * @param {ModeChange} change
+ */
+function progress({ mode, bytes_done, bytes_total, obstacle }) {
+  const done = bytes_total > 0 ? Math.min(1, bytes_done / bytes_total) : 0;
+  const text = `${Math.floor(100 * done)} % ${mode}${obstacle ? ", waiting" : ""}`;
+  const element = html("span", "share", bar(done, "everywhere"), html("span", "", text));
+  element.title = obstacle ?? "";
+  return [element];
 }
 
 /**

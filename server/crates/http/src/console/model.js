@@ -47,7 +47,15 @@ const PROBLEMS = {
  * @property {number | null} bytes
  * @property {number | null} requests_per_s
  *
+ * @typedef {object} ModeChange The running change of mode.
+ * @property {number[]} databases
+ * @property {string} mode
+ * @property {number} bytes_done
+ * @property {number} bytes_total
+ * @property {string | null} obstacle
+ *
  * @typedef {object} Status The reply to CAROUSEL STATUS.
+ * @property {ModeChange} [mode_change]
  * @property {boolean} is_standalone
  * @property {Database[]} [databases] by number; missing if the cluster and all of them are sharded
  * @property {string | null} config_leader

@@ -43,7 +43,32 @@ pub(super) fn write(out: &mut Exposition, view: &NodeView, totals: &Totals) {
         replication(out, view, &map, totals);
         leases(out, view, &map);
         moves(out, view, &map, totals);
+        mode_change(out, &map);
     }
+}
+
+fn mode_change(out: &mut Exposition, map: &MapView) {
+    let status = map.state.databases.change.as_ref().map(|change| change.status()).unwrap_or_default();
+    out.gauge(
+        "carousel_mode_change_databases",
+        "Databases that are changing their mode.",
+        status.databases.len(),
+    );
+    out.gauge(
+        "carousel_mode_change_bytes",
+        "The memory of the keys that the change moves.",
+        status.bytes_total,
+    );
+    out.gauge(
+        "carousel_mode_change_bytes_remaining",
+        "The part of that which it has not copied yet.",
+        status.bytes_total.saturating_sub(status.bytes_done),
+    );
+    out.gauge(
+        "carousel_mode_change_waiting",
+        "1 while the change cannot go on.",
+        u8::from(status.obstacle.is_some()),
+    );
 }
 
 fn health(out: &mut Exposition, view: &NodeView, totals: &Totals) {

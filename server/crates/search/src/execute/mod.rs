@@ -117,8 +117,9 @@ async fn within_keys<'a>(
 ) -> Result<Cow<'a, RoaringBitmap>> {
     let Some(keys) = keys else { return Ok(Cow::Borrowed(&context.scope.docs)) };
     let (mut named, home) = (RoaringBitmap::new(), context.scope.only_slot());
+    let layout = context.host.strays(context.index.definition.database).map(|(layout, _)| layout);
     for key in keys {
-        let slot = home.unwrap_or_else(|| key_slot(key));
+        let slot = home.unwrap_or_else(|| layout.map_or_else(|| key_slot(key), |layout| layout.slot_of(key)));
         named.extend(context.index.id(&(slot, key[..].into())));
         context.pace.spend(500 + key.len()).await?;
     }

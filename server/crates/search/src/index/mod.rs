@@ -245,13 +245,22 @@ impl Index {
         scope
     }
 
-    /// A scope without the documents that are outside the slots of their names.
-    pub(crate) async fn without_strays(&self, scope: &Scope, pace: &Pace<'_>) -> Scope {
+    /// A scope without those documents of `slots` that the `layout` of their database places elsewhere.
+    pub(crate) async fn without_strays(
+        &self,
+        scope: &Scope,
+        layout: carousel_protocol::Database,
+        slots: &SlotMask,
+        pace: &Pace<'_>,
+    ) -> Scope {
         let mut kept = scope.clone();
-        for id in &scope.docs {
-            let doc = self.doc(id);
-            kept.set(id, doc, carousel_protocol::key_slot(&doc.place.1) == doc.place.0);
-            pace.work(50).await;
+        for slot in slots.iter().filter(|slot| scope.slots.contains(*slot)) {
+            for ((_, key), id) in self.in_slot(slot, None) {
+                if layout.slot_of(key) != slot {
+                    kept.set(*id, self.doc(*id), false);
+                }
+                pace.work(50).await;
+            }
         }
         kept
     }

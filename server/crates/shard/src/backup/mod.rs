@@ -206,7 +206,9 @@ impl Shard {
             number.ok_or_else(|| Refusal::Answer("ERR value is not an integer or out of range".into()))?;
         self.config.check_lease(now);
         self.admit(slot, writes)?;
-        if !writes && !with_position && !self.tables.modes.frozen().is_empty() {
+        let modes = &self.tables.modes;
+        let has_strays = !modes.frozen().is_empty() || !modes.change().databases.is_empty();
+        if !writes && !with_position && has_strays {
             return Err(Refusal::Answer(KEYS_MOVE.into()));
         }
         let mut reply = ReplyWriter::new(out, version);

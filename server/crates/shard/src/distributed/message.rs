@@ -84,8 +84,10 @@ pub enum Action {
     Append { id: TxnId, token: Token, append: Box<Append> },
     /// Restarts the time after which the home aborts, as `Fetch` and `Append` do too. The answer is `Done` or `Gone`.
     Renew { id: TxnId, token: Token },
-    /// A step of a change of mode, which belongs to no transaction. The answer is `Relocated`.
+    /// A step of a relocation, which belongs to no transaction. The answer is `Relocated`.
     Relocate(Box<relocation::Step>),
+    /// Likewise, of a change of mode. It needs peer protocol 8, and the answer is `ModeChanged`.
+    ChangeMode(Box<crate::mode_change::Step>),
 }
 
 /// See [`Action::Fetch`].
@@ -254,6 +256,8 @@ pub enum Answer {
     Piece(Piece),
     /// The answer to `Relocate`.
     Relocated(relocation::Progress),
+    /// The answer to `ChangeMode`.
+    ModeChanged(Box<crate::mode_change::Progress>),
 }
 
 /// See [`Answer::Vote`].

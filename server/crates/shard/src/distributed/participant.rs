@@ -71,6 +71,7 @@ impl Action {
         use Action::{Append, Apply, Decide, Drop, Finish, Stage};
         self.begins_write()
             || matches!(self, Self::Relocate(step) if step.writes())
+            || matches!(self, Self::ChangeMode(step) if step.writes())
             || matches!(
                 self,
                 Append { .. } | Stage { .. } | Decide { .. } | Apply { .. } | Drop { .. } | Finish { .. }

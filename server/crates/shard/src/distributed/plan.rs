@@ -74,7 +74,7 @@ impl Transaction {
         Self { may_carry: is_supported, ..self }
     }
 
-    /// Lets it use these unsharded databases too. They ascend by number, and have their homes.
+    /// Lets it use these unsharded and mixed databases too. They ascend by number, and have their homes.
     #[must_use]
     pub fn with_unsharded(self, databases: Vec<Database>) -> Self {
         Self { modes: Some(Modes::spanning(databases)), ..self }
@@ -94,7 +94,7 @@ impl Transaction {
         let crosses = self.modes.as_ref().zip(named_destination(command.spec, command.argv())).is_some_and(
             |(modes, (to, _))| {
                 let to = modes.route(to);
-                to != command.database && to.home().or(command.database.home()).is_some()
+                to != command.database && !(to.is_sharded() && command.database.is_sharded())
             },
         );
         if crosses { Some(true) } else { needs_copies(command) }
@@ -122,7 +122,7 @@ impl Transaction {
         });
         let plain =
             Self::new(commands.collect(), batch.conditions.iter().map(check).collect(), Version::Resp2);
-        Ok(Self { once: Some((key_slot(argv.get(1)), once)), ..plain })
+        Ok(Self { once: Some((database.slot_of(argv.get(1)), once)), ..plain })
     }
 
     pub(super) fn len_bytes(&self) -> usize {

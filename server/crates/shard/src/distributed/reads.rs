@@ -44,9 +44,8 @@ pub(crate) fn copy_keys(
 ) -> Result<Blob, Refusal> {
     let mut copies = EffectsBuf::default();
     for (database, key) in tables.tables_of(slot).flat_map(|(of, _)| keys.iter().map(move |key| (of, key))) {
-        let Some(entry) = tables.peek(tables.key_at(slot, database, key), key, now.unix_ms) else {
-            continue;
-        };
+        let entry = tables.peek(tables.key_at(slot, database, key), key, now.unix_ms);
+        let Some(entry) = entry.filter(|_| !tables.modes.is_stray(slot, database, key)) else { continue };
         if key_role(tables, slot, database, key) == KeyRole::Lock {
             return Err(Refusal::Answer(CommandError::WrongType.to_string()));
         }

@@ -1,4 +1,4 @@
-//! Moves the keys of a database that changes its mode. [`carousel_cluster::config::Relocation`] has the stages.
+//! Moves the keys of a [`carousel_cluster::config::Relocation`], the change of mode of peer protocol 7.
 //!
 //! A key is a *stray* if it is not in the slot that its database's present mode gives it. No request on keys finds a stray.
 //! Before the switch the copies are strays, and after it the originals are. So one sweep cleans up after a success and

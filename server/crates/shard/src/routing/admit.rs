@@ -85,7 +85,7 @@ impl Shard {
     /// The database has another mode, or it is being changed and the request writes.
     #[inline]
     pub fn admit_database(&self, database: Database, writes: bool) -> Result<(), Refusal> {
-        if !self.tables.modes.are_all_sharded() || database.home().is_some() {
+        if !self.tables.modes.are_all_sharded() || !database.is_sharded() {
             admit_by_mode(&self.config, database, writes)
         } else {
             Ok(())
@@ -104,10 +104,20 @@ impl Shard {
         }
     }
 
-    /// Admits a write as far as the indexes go. Without a request, it may be to any key.
+    /// Admits a write as far as the work goes that follows writes: the indexes, and the copy of a change of mode. Without a request,
+    /// it may be to any key.
     ///
     /// # Errors
     /// It must wait.
+    #[inline]
+    pub fn admit_by_backlogs(&mut self, request: Option<&Request<'_>>) -> Result<(), Refusal> {
+        if self.copying.is_behind() && self.may_serve_blocked() {
+            return Err(Refusal::Locked);
+        }
+        self.admit_by_indexes(request)
+    }
+
+    /// The part of [`Self::admit_by_backlogs`] that is about the indexes.
     #[inline]
     pub fn admit_by_indexes(&mut self, request: Option<&Request<'_>>) -> Result<(), Refusal> {
         let is_indexed = |it: &Request<'_>| {

@@ -5,10 +5,10 @@ use carousel_cluster::planted::{Bug, is_planted};
 use carousel_commands::{
     BatchEnd, CommandError, EffectIter, Exec, KeyPlace, LogRoom, Now, condition_holds, with_fixed_ids,
 };
-use carousel_protocol::SlotId;
 use carousel_protocol::command_table::Flags;
 use carousel_protocol::command_table::coordination::Condition;
 use carousel_protocol::resp::{ReplyWriter, Version};
+use carousel_protocol::{Database, SlotId};
 
 use crate::command::{OwnedCommand, ReserveLog};
 use crate::distributed::holds::holder_of_key;
@@ -69,6 +69,12 @@ impl Transactions<'_> {
         if let Action::Relocate(step) = action {
             let progress = shard.relocate(now, slot, step, &mut context.copy_bytes_left, room)?;
             return Ok((Answer::Relocated(progress), vec![shard.slots.hold_of(&shard.config, slot)]));
+        }
+        if let Action::ChangeMode(step) = action {
+            let progress = shard.step_of_mode_change(now, slot, step, room)?;
+            // What is read need not be committed: without it, the slot would get a new epoch, which prevents the switch.
+            let waits = Vec::from_iter(step.writes().then(|| shard.slots.hold_of(&shard.config, slot)));
+            return Ok((Answer::ModeChanged(Box::new(progress)), waits));
         }
         shard.collect();
         let answer = shard.run_step(now, slot, action, context, room);
@@ -138,6 +144,9 @@ impl Shard {
         // A transaction that has begun may end on a standby.
         if action.begins_write() {
             self.admit_unless_standby(slot)?;
+            if self.copying.is_behind() {
+                return Err(Refusal::Locked);
+            }
         }
         self.config.require(Feature::Transactions)?;
         let mut bytes = action.state_log_bytes();
@@ -181,6 +190,20 @@ impl Shard {
             .map_or(Ok(()), |(database, _)| Err(Refusal::ModeChange(database)))
     }
 
+    /// The same for reads. Copies name no layout, but a coordinator can only be ahead of a shard that is frozen. A stray
+    /// may then be the key itself.
+    fn admit_gather_by_modes(&self, slot: SlotId, gather: &Gather) -> Result<(), Refusal> {
+        gather.reads.iter().try_for_each(|read| self.admit_database(read.database, false))?;
+        let (modes, hasher) = (&self.tables.modes, self.tables.hasher());
+        let has_stray = |database: &&Database| {
+            gather.copied.iter().any(|key| {
+                modes.change().is_stray(slot, **database, key)
+                    && self.tables.table(slot, **database).get(hasher.hash(key), key).is_some()
+            })
+        };
+        modes.frozen().iter().find(has_stray).map_or(Ok(()), |database| Err(Refusal::ModeChange(*database)))
+    }
+
     fn run_step(
         &mut self,
         now: Now,
@@ -195,7 +218,7 @@ impl Shard {
                 if names(&gather.keys).any(is_held) && !is_planted(Bug::ReadPastIntent) {
                     return Err(Refusal::Held);
                 }
-                gather.reads.iter().try_for_each(|read| self.admit_database(read.database, false))?;
+                self.admit_gather_by_modes(slot, gather)?;
                 let stamp = stamp_of(&self.slots, &self.tables, &self.effects, &[slot]);
                 Answer::Vote(self.gather(now, (slot, stamp), gather, None, context)?)
             }
@@ -246,7 +269,8 @@ impl Shard {
             Action::Unwatch { .. }
             | Action::ReadAcross { .. }
             | Action::ValidateAcross { .. }
-            | Action::Relocate(_) => {
+            | Action::Relocate(_)
+            | Action::ChangeMode(_) => {
                 unreachable!("the caller has handled it")
             }
             Action::FixIds(command) => {
@@ -283,6 +307,7 @@ impl Shard {
             // A late duplicate. Nobody waits for its answer.
             _ => return Ok(Answer::Conflict),
         }
+        self.admit_gather_by_modes(slot, gather)?;
         if let Some(once) = &prepare.once {
             self.reset_if_lossy(now, slot);
             if load::<()>(&self.tables, slot, REQUESTS, &once.name()).is_some() {

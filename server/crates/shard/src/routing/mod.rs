@@ -10,6 +10,7 @@ mod feed;
 mod histories;
 mod locks;
 mod memory;
+mod mode_change;
 mod primary;
 mod relocation;
 mod replica;

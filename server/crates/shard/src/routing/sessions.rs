@@ -3,8 +3,8 @@
 use carousel_cluster::config::Feature;
 use carousel_cluster::planted::{Bug, is_planted};
 use carousel_commands::{
-    Forgotten, Now, SessionId, end_session, forget_planted, loss_epoch_of, reset_after_loss, store_time_left,
-    version_tracked_writes, writes_lock,
+    Forgotten, Now, SessionId, end_session, forget_planted, is_stray_session, loss_epoch_of,
+    reset_after_loss, store_time_left, version_tracked_writes, writes_lock,
 };
 use carousel_protocol::SlotId;
 
@@ -34,7 +34,13 @@ impl Shard {
                 break;
             }
             let Some((id, due)) = self.sessions.pop_due() else { return false };
-            if !self.sessions.is_timed(&self.slots, self.slots.index(id.slot)) || !self.slots.leads(id.slot) {
+            // The end of a pause starts all timers again.
+            let is_paused = self.cluster().is_some_and(|state| state.databases.is_paused(id.database.get()));
+            if !self.sessions.is_timed(&self.slots, self.slots.index(id.slot))
+                || !self.slots.leads(id.slot)
+                || is_paused
+                || is_stray_session(&self.tables, id)
+            {
                 self.sessions.cancel(id);
                 continue;
             }

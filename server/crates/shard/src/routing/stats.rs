@@ -159,9 +159,9 @@ impl Stats<'_> {
         (lead.copies_holding(seq), asked.unwrap_or_else(|| self.0.config.write_quorum_of(lead.set.len())))
     }
 
-    /// Whether it slows writes down for its indexes or for evictions. Such waits must not run into a timeout.
+    /// Whether it slows writes down for its indexes, for evictions or for a change of mode. Such waits must not run into a timeout.
     pub fn throttles_writes(&self) -> bool {
-        self.0.index_lag.has_recent_waits() || self.0.memory.needs_room()
+        self.0.index_lag.has_recent_waits() || self.0.memory.needs_room() || self.0.copying.is_behind()
     }
 
     /// Whether a transfer waits for [`crate::view::Peers::refill_bandwidth`]. Ticks are frequent enough for a low limit.

@@ -131,7 +131,7 @@ impl Shard {
         }
         slots.iter().try_for_each(|slot| self.admit(*slot, write).and_then(|()| self.admit_whole(*slot)))?;
         if write {
-            self.admit_by_indexes(None)?;
+            self.admit_by_backlogs(None)?;
             // Evictions must not become part of the transaction.
             self.evict_before_transaction(now, slots)?;
         }

@@ -78,6 +78,9 @@ impl Shard {
         if !self.slot_reads.is_empty() {
             self.slot_reads.follow(&self.tables, slot, effects);
         }
+        if let Some(source) = &mut self.copying.source {
+            source.follow(slot, effects, self.tables.hasher());
+        }
         let index = self.slots.index(slot);
         let state = &mut self.slots[index];
         let is_settled = state.last_seq <= state.commit;

@@ -16,7 +16,7 @@ pub(crate) mod histories;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use carousel_commands::{Now, SessionId, Tables, TimerChange, sessions_of, time_left_ms};
+use carousel_commands::{Now, SessionId, Tables, TimerChange, is_stray_session, sessions_of, time_left_ms};
 use carousel_protocol::SlotId;
 
 use crate::{Refusal, Slots};
@@ -167,10 +167,17 @@ impl Sessions {
         false
     }
 
+    /// Makes the next step start the timers of all slots again.
+    pub(crate) fn stop_all_timers(&mut self) {
+        self.timed_in.fill(None);
+    }
+
     /// Starts the timers of a slot's sessions.
     pub(crate) fn start_timers(&mut self, slots: &Slots, tables: &Tables, slot: SlotId) {
         let (index, reign) = (slots.index(slot), slots.slot(slot).reign());
-        for (id, ttl_ms) in sessions_of(tables, slot) {
+        for (id, ttl_ms) in
+            sessions_of(tables, slot).into_iter().filter(|(id, _)| !is_stray_session(tables, *id))
+        {
             self.resume(id, ttl_ms, time_left_ms(tables, id));
         }
         self.timed_in[index] = Some(reign);

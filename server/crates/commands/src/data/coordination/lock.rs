@@ -207,7 +207,7 @@ pub(super) fn leave_queue(state: &mut Writer<'_>, id: u64, number: u64, own: &Ow
             let granted = queue.0.iter_from(kept_holders).take(queue.holders().saturating_sub(kept_holders));
             woken.extend(granted.filter_map(|(_, member)| {
                 let entry = Entry::parse(member.as_bytes())?;
-                Some(grant_name(reader, session::revision_of(reader.slot, entry.session)?, entry.number))
+                Some(grant_name(reader, session::number_of(reader, entry.session)?, entry.number))
             }));
             if rank < holders || woken.len() > 1 {
                 state.track(key, Some(tracked), None, true);

@@ -1,7 +1,19 @@
 //! Sessions: `CO.OPEN`, `CO.PING`, `CO.CLOSE`, and the request numbers that a session has used.
+//!
+//! A session's id is `SLOT-NUMBER`. The number has the slot of the key that opened it, so the id stays valid and unique when a change
+//! of mode moves the session with that slot's keys:
+//!
+//! | bits | contents |
+//! |---|---|
+//! | 62 | 1 |
+//! | 14 to 61 | the lower bits of the revision that opened it, which repeat after nine years |
+//! | 0 to 13 | the slot |
+//!
+//! In a cluster with nodes of version 0.3.0, the number is the revision, and the slot is the one that stores it. Such a session is
+//! *pinned*: it cannot move.
 
 use carousel_protocol::resp::Argv;
-use carousel_protocol::{Database, SlotId};
+use carousel_protocol::{Database, SlotId, key_slot};
 use carousel_store::{HashRef, SetRef};
 use serde::{Deserialize, Serialize};
 
@@ -19,6 +31,9 @@ use crate::limits::{SESSION_ITEMS_MAX, SESSION_REPLY_BYTES_MAX, SESSION_TTL_MS};
 
 /// Bytes of a request's digest.
 pub(super) const DIGEST_BYTES: usize = 16;
+
+const MOVABLE: u64 = 1 << 62;
+const SLOT_BITS: u32 = SlotId::COUNT.ilog2();
 
 /// What is stored of a session, besides its keys, lock entries and replies.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
@@ -63,21 +78,30 @@ impl Session {
     }
 }
 
-/// A session's id, as clients see it.
-pub(super) fn text_of(slot: SlotId, revision: u64) -> String {
-    format!("{slot}-{revision}")
+/// The slot of the key that has opened a session. `None` if the session is pinned.
+pub(super) fn natural_slot_of(number: u64) -> Option<SlotId> {
+    SlotId::new((number % u64::from(SlotId::COUNT)) as u16).filter(|_| number & MOVABLE != 0)
 }
 
-/// The revision in a session's id, if the id is of this slot.
-pub(super) fn revision_of(slot: SlotId, id: &[u8]) -> Option<u64> {
+/// The id of a session in this slot, as clients see it.
+pub(super) fn text_of(slot: SlotId, number: u64) -> String {
+    format!("{}-{number}", natural_slot_of(number).unwrap_or(slot))
+}
+
+/// The number in a session's id, if such a session belongs in the reader's slot.
+pub(super) fn number_of(reader: Reader<'_>, id: &[u8]) -> Option<u64> {
     let dash = id.iter().position(|byte| *byte == b'-')?;
-    let is_of_slot = number_from(&id[..dash], 0) == Ok(slot.get().into());
-    number_from(&id[dash + 1..], 1).ok().filter(|_| is_of_slot)
+    let number = number_from(&id[dash + 1..], 1).ok()?;
+    let natural = natural_slot_of(number);
+    let is_here =
+        natural.is_none_or(|slot| reader.tables.modes.route(reader.database).place(slot) == reader.slot);
+    let has_its_slot = number_from(&id[..dash], 0) == Ok(natural.unwrap_or(reader.slot).get().into());
+    (is_here && has_its_slot).then_some(number)
 }
 
-/// The live session with this id, and its revision.
+/// The live session with this id, and its number.
 pub(super) fn find(reader: Reader<'_>, id: &[u8]) -> Result<(u64, Session), CommandError> {
-    let revision = revision_of(reader.slot, id).ok_or(CommandError::NoSession)?;
+    let revision = number_of(reader, id).ok_or(CommandError::NoSession)?;
     Ok((revision, reader.session(revision).ok_or(CommandError::NoSession)?))
 }
 
@@ -194,7 +218,7 @@ impl<'a> Reader<'a> {
         Some(self.replies(id)?.get(self.hasher(), &number.to_be_bytes())?.as_bytes().to_vec())
     }
 
-    fn ephemeral_keys(self, id: u64) -> Vec<Vec<u8>> {
+    pub(super) fn ephemeral_keys(self, id: u64) -> Vec<Vec<u8>> {
         let keys = self.collection::<SetRef<'_>>(&self.name(EPHEMERAL_KEYS, &id.to_be_bytes()));
         let mut keys: Vec<_> =
             keys.iter().flat_map(SetRef::iter).map(|key| key.as_bytes().to_vec()).collect();
@@ -255,7 +279,10 @@ pub(super) fn open(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     let ttl_ms = ttl_ms.ok_or(CommandError::Argument("the ttl must be from 1000 to 600000 milliseconds"))?;
     reserve(exec, [])?;
     let mut state = Writer::of(exec);
-    let id = state.unique_revision();
+    let id = match state.unique_revision() {
+        revision if state.tables.coordination.pins_sessions => revision,
+        revision => MOVABLE | ((revision << SLOT_BITS) % MOVABLE) | u64::from(key_slot(argv.get(1)).get()),
+    };
     state.store_session(id, &Session { ttl_ms, acknowledged: 0, reply_bytes: 0, finished_locks: Vec::new() });
     if no_flush.is_some() {
         state.store(&state.name(NO_FLUSH, &id.to_be_bytes()), &true);
@@ -290,7 +317,7 @@ pub(super) fn ping(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
 pub(super) fn close(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     let reader = Reader::of(exec);
     // An id of another slot is an error: 0 would say that the session has ended.
-    let id = revision_of(exec.slot, argv.get(2)).ok_or(CommandError::NoSession)?;
+    let id = number_of(reader, argv.get(2)).ok_or(CommandError::NoSession)?;
     let is_live = reader.session(id).is_some();
     if is_live {
         let (keys, entries) = (reader.ephemeral_keys(id), lock::entries_of(reader, id));

@@ -1,7 +1,7 @@
 //! How a slot's coordination state is stored.
 //!
 //! Every item is a key of the slot's reserved database. Its name is one byte for the kind. Except for the first two
-//! kinds, the user's database (2 bytes, big-endian) and a key or a session's revision (8 bytes, big-endian) follow.
+//! kinds, the user's database (2 bytes, big-endian) and a key or a session's number (8 bytes, big-endian) follow.
 //! Structures are encoded with postcard. They are part of the data format.
 //!
 //! | kind | of | type | contents |
@@ -19,6 +19,7 @@
 //!
 //! The hashes in [`crate::transaction_items`] belong to transactions over several slots, and the shard defines them.
 //! So do the partial copies of kind `c`: see [`crate::reserved_copy_name`].
+//! An item of kind `y` counts the strays of a change of mode: see [`crate::store_stray_count`].
 //! A lock's queue is the user's key itself; see [`super::lock`].
 
 use carousel_protocol::{Database, SlotId};

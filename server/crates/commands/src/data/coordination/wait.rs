@@ -79,7 +79,7 @@ impl CoordinationWait {
         let database = database.plain();
         let until = match spec.id {
             CommandId::CoLock => Until::Grant {
-                session: session::revision_of(slot, argv.get(2))?,
+                session: session::number_of(Reader { tables, slot, database }, argv.get(2))?,
                 number: number_from(argv.get(3), 1).ok()?,
             },
             _ => {

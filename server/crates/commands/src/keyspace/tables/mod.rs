@@ -5,6 +5,7 @@ mod counted;
 mod lending;
 mod observed;
 mod sampled;
+pub(crate) mod strays;
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -519,7 +520,7 @@ impl Tables {
     ) -> bool {
         let Some(entry) = self.table(at.slot, at.database).get(at.hash, key) else { return false };
         if is_due(&entry, now_ms) {
-            if !keeps_due && self.may_change_on_read(at) {
+            if !keeps_due && self.may_change_on_read(at) && !self.modes.is_stray(at.slot, at.database, key) {
                 self.remove_expired(at, key, effects);
             }
             return true;
@@ -546,7 +547,7 @@ impl Tables {
 
     /// Removes a key whose time has passed, with an effect.
     pub fn expire(&mut self, at: KeyAt, key: &[u8], effects: &mut EffectSink) {
-        if !self.keeps_due && self.may_change_on_read(at) {
+        if !self.keeps_due && self.may_change_on_read(at) && !self.modes.is_stray(at.slot, at.database, key) {
             self.remove_expired(at, key, effects);
         }
     }
@@ -568,7 +569,7 @@ impl Tables {
         budget: &mut FieldBudget,
         effects: &mut EffectSink,
     ) -> usize {
-        if self.keeps_due || !self.may_change_on_read(at) {
+        if self.keeps_due || !self.may_change_on_read(at) || self.modes.is_stray(at.slot, at.database, key) {
             return 0;
         }
         let removed = self.change_table((at.slot, at.database, Some(key)), |table, hasher| {

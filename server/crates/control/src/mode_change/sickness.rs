@@ -1,4 +1,4 @@
-//! Notices a member that a relocation must not wait for. It may still answer pings: see decision 68.
+//! Notices a member that a change of mode must not wait for. It may still answer pings: see decision 68.
 
 use std::time::Duration;
 
@@ -7,15 +7,16 @@ use carousel_node::health::Problem;
 use carousel_protocol::NodeId;
 use tokio::time::{Instant, sleep};
 
-use super::{ANSWER_TIMEOUT, RETRY_PAUSE};
+use super::RETRY_PAUSE;
+use super::member::ANSWER_TIMEOUT;
 use crate::node_rpc::{NodeReply, NodeRequest, ask};
 use crate::run::Control;
 
-/// A shorter trouble may be the load of the relocation itself, such as one long sync.
-pub(super) const TROUBLE_PATIENCE: Duration = Duration::from_secs(3);
+/// A shorter trouble may be the load of the change itself, such as one long sync.
+pub(crate) const TROUBLE_PATIENCE: Duration = Duration::from_secs(3);
 
 /// Completes when the member is down, or has been in trouble for [`TROUBLE_PATIENCE`].
-pub(super) async fn until_sick(control: &Control, node: NodeId) {
+pub(crate) async fn until_sick(control: &Control, node: NodeId) {
     let mut unreachable = control.group.unreachable();
     let mut well_at = Instant::now();
     // A new member counts as unreachable until its first answer.

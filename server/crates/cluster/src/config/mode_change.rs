@@ -1,0 +1,353 @@
+//! A change of mode moves the keys of databases to their new slots in *pieces*, while they serve. See decision 70.
+//!
+//! A piece is a range of slots between a database's two [frontiers](Split). It goes through the [stages](ChangeStage) in their order,
+//! and one entry, [`Transition::Switch`], decides which copy of its keys counts. The other copy is swept in either case.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+
+use carousel_protocol::mode_change::{ChangeLayout, ChangeStatus, Split};
+use carousel_protocol::{Epoch, SlotId};
+use serde::{Deserialize, Serialize};
+
+use super::relocation::{ANOTHER_CHANGE, RELOCATION_DISTURBED, WantedModes};
+use super::{ClusterState, DatabaseModes};
+use crate::planted::{Bug, is_planted};
+
+const OVERTAKEN: &str = "the change of mode has gone on meanwhile";
+/// Why a cancel is refused.
+pub const NO_CHANGE: &str = "no database is changing its mode";
+
+/// The running change.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ModeChange {
+    /// Its databases, and their direction.
+    pub layout: ChangeLayout,
+    /// Whether the cluster was standalone before it.
+    pub began_standalone: bool,
+    /// Whether the cluster is standalone after it.
+    pub ends_standalone: bool,
+    /// What the operator has chosen.
+    pub options: ChangeOptions,
+    /// It has been turned round.
+    pub is_cancelled: bool,
+    /// It is the change of a standby's source. The standby only carries it on after its promotion.
+    pub is_followed: bool,
+    /// How far the present piece has come.
+    pub stage: ChangeStage,
+    /// The version of the state at which that stage began.
+    pub stage_at: u64,
+    /// The version at which the copy of the present piece began. Shards refuse the steps of other attempts.
+    pub attempt: u64,
+    /// The last epoch at that time. With a later one, a slot may have another primary, which knows nothing of the attempt.
+    pub epoch: Epoch,
+    /// How long the present pause may last.
+    pub pause_ms: u32,
+    /// What the driver has last reported.
+    pub progress: ChangeProgress,
+}
+
+/// See [`ModeChange::options`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct ChangeOptions {
+    /// A full cache may evict keys to make room for a piece.
+    pub may_evict: bool,
+    /// All keys are one piece if they fit twice, so that no database is ever mixed.
+    pub prefers_one_piece: bool,
+}
+
+/// For operators. No decision depends on it.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct ChangeProgress {
+    /// See [`ChangeStatus`].
+    pub bytes_done: u64,
+    /// Likewise.
+    pub bytes_total: u64,
+    /// Likewise.
+    pub obstacle: Option<String>,
+    /// It changes while the driver works.
+    pub beat: u64,
+    /// An attempt has failed since the last switch.
+    pub is_retrying: bool,
+}
+
+/// The stages of a piece.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum ChangeStage {
+    /// There is no piece, and no stray.
+    Idle,
+    /// The piece is copied while clients use it.
+    Copying,
+    /// Connections hold back new requests. Shards still take those that are on their way.
+    Draining,
+    /// Shards refuse writes too, and no key expires or is evicted. The last changes are copied.
+    Frozen,
+    /// Requests go on. The strays are deleted.
+    Sweeping,
+}
+
+/// An entry of the config group.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum ChangeEntry {
+    /// Begins a change.
+    Begin(WantedModes, ChangeOptions),
+    /// Ends the stage that began at this version. It is refused if that stage is over.
+    Advance(u64, Transition),
+    /// Stores the driver's report.
+    Report(ChangeProgress),
+    /// Sets [`ChangeOptions::may_evict`].
+    AllowEviction,
+    /// Takes the databases back to the mode that they had.
+    Cancel,
+    /// Takes a cancel back.
+    Resume,
+    /// Gives a standby the layout of its source, and moves no key. It replaces any running change.
+    Follow {
+        /// The slot of each unsharded database.
+        homes: BTreeMap<u16, SlotId>,
+        /// The source's running change.
+        change: Option<ChangeLayout>,
+    },
+}
+
+/// A step from one stage to another.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Transition {
+    /// From `Idle` to `Copying`, with the next frontiers of some databases.
+    Copy(BTreeMap<u16, u16>),
+    /// From `Copying` to `Draining`.
+    Pause {
+        /// Any member may propose `Reopen` after this time.
+        limit_ms: u32,
+    },
+    /// From `Draining` to `Frozen`.
+    Freeze,
+    /// From a pause back to `Copying`, in the same attempt.
+    Reopen,
+    /// From `Frozen` to `Sweeping`, with the new frontiers.
+    Switch {
+        /// The highest revision of any slot, or 0.
+        revision: u64,
+    },
+    /// From `Copying` or a pause to `Sweeping`, with the old frontiers.
+    Abandon,
+    /// From `Sweeping` or `Idle` to `Idle`. It ends a change that has reached its goal.
+    Settle,
+}
+
+impl ModeChange {
+    /// A change that has not moved anything yet.
+    fn new(layout: ChangeLayout, modes: &DatabaseModes, version: u64) -> Self {
+        Self {
+            layout,
+            began_standalone: modes.is_standalone,
+            ends_standalone: modes.is_standalone,
+            options: ChangeOptions::default(),
+            is_cancelled: false,
+            is_followed: false,
+            stage: ChangeStage::Idle,
+            stage_at: version,
+            attempt: version,
+            epoch: Epoch::default(),
+            pause_ms: 0,
+            progress: ChangeProgress::default(),
+        }
+    }
+
+    /// The same change in the opposite direction.
+    #[must_use]
+    pub fn turned(&self) -> Self {
+        Self {
+            layout: ChangeLayout { unshards: !self.layout.unshards, ..self.layout.clone() },
+            began_standalone: self.ends_standalone,
+            ends_standalone: self.began_standalone,
+            is_cancelled: !self.is_cancelled,
+            progress: ChangeProgress::default(),
+            ..self.clone()
+        }
+    }
+
+    /// The frontier at which its databases end.
+    pub fn goal(&self) -> u16 {
+        if self.layout.unshards { 0 } else { SlotId::COUNT }
+    }
+
+    /// Whether connections hold back the requests in its databases.
+    pub fn is_paused(&self) -> bool {
+        matches!(self.stage, ChangeStage::Draining | ChangeStage::Frozen)
+    }
+
+    /// Whether a piece is on its way to its switch.
+    pub fn is_copying(&self) -> bool {
+        self.stage == ChangeStage::Copying || self.is_paused()
+    }
+
+    /// Whether all keys are in their last place.
+    fn has_all_in_place(&self) -> bool {
+        self.layout.databases.values().all(|split| split.frontier == self.goal())
+    }
+
+    /// As operators see it.
+    pub fn status(&self) -> ChangeStatus {
+        let mut status = ChangeStatus::default();
+        status.databases = self.layout.databases.keys().copied().collect();
+        status.mode = if self.layout.unshards { "unsharded" } else { "sharded" }.into();
+        status.is_cancelled = self.is_cancelled;
+        status.bytes_done = self.progress.bytes_done;
+        status.bytes_total = self.progress.bytes_total;
+        status.obstacle.clone_from(&self.progress.obstacle);
+        status
+    }
+}
+
+impl DatabaseModes {
+    /// Whether the running change needs no further switch.
+    pub fn has_reached_goal(&self) -> bool {
+        self.change
+            .as_ref()
+            .is_none_or(|change| change.has_all_in_place() && self.is_standalone == change.ends_standalone)
+    }
+
+    /// Makes the other frontiers count.
+    fn switch(&mut self, revision: u64) {
+        let change = self.change.as_mut().expect("a change is running");
+        for (number, split) in
+            change.layout.databases.iter_mut().filter(|(_, split)| !split.piece().is_empty())
+        {
+            std::mem::swap(&mut split.frontier, &mut split.other_frontier);
+            match split.frontier {
+                0 => self.homes.insert(*number, split.home),
+                _ => self.homes.remove(number),
+            };
+            if revision > 0 {
+                let floor = self.revision_floors.entry(*number).or_default();
+                *floor = revision.max(*floor) + 1;
+            }
+        }
+        // Clients in cluster mode cannot use a mixed database, so the ports stand for one server for as long as there is one.
+        self.is_standalone = change.ends_standalone || change.began_standalone && !change.has_all_in_place();
+    }
+}
+
+impl ClusterState {
+    /// The change that would begin now.
+    pub fn mode_change_for(&self, wanted: &WantedModes, options: ChangeOptions) -> ModeChange {
+        let modes = &self.databases;
+        let homes = if wanted.is_unsharded { &self.homes_for(wanted) } else { &modes.homes };
+        let changing = homes.iter().filter(|(number, _)| {
+            wanted.numbers.contains(number) && modes.homes.contains_key(number) != wanted.is_unsharded
+        });
+        let databases = changing.map(|(number, home)| (*number, Split::new(*home, !wanted.is_unsharded)));
+        let layout = ChangeLayout { unshards: wanted.is_unsharded, databases: databases.collect() };
+        ModeChange {
+            ends_standalone: wanted.is_standalone.unwrap_or(modes.is_standalone),
+            options,
+            ..ModeChange::new(layout, modes, self.version)
+        }
+    }
+
+    /// Whether the present piece can no longer be switched, because a slot may have changed its primary since its copy began.
+    pub fn is_piece_disturbed(&self) -> bool {
+        self.databases.change.as_ref().is_some_and(|change| {
+            change.is_copying()
+                && (change.epoch != self.last_epoch || self.slots.runs().iter().any(|run| run.recovering))
+                && !is_planted(Bug::SwitchPastFailover)
+        })
+    }
+
+    pub(super) fn apply_to_mode_change(&mut self, entry: &ChangeEntry) -> Result<(), String> {
+        let version = self.version;
+        match (entry, &mut self.databases.change) {
+            (ChangeEntry::Begin(wanted, options), _) => {
+                if self.databases.is_changing() {
+                    return Err(ANOTHER_CHANGE.into());
+                }
+                self.databases.change = Some(self.mode_change_for(wanted, *options));
+                self.databases.closed_at = version;
+            }
+            (ChangeEntry::Follow { homes, change }, _) => self.follow_layout(homes, change.as_ref())?,
+            (_, None) => return Err(NO_CHANGE.into()),
+            (ChangeEntry::Advance(stage_at, _), Some(change)) if *stage_at != change.stage_at => {
+                return Err(OVERTAKEN.into());
+            }
+            (ChangeEntry::Advance(_, transition), Some(_)) => self.advance_mode_change(transition)?,
+            (ChangeEntry::Report(progress), Some(change)) => change.progress.clone_from(progress),
+            (ChangeEntry::AllowEviction, Some(change)) => change.options.may_evict = true,
+            (ChangeEntry::Cancel, Some(change)) if change.is_cancelled => {}
+            (ChangeEntry::Resume, Some(change)) if !change.is_cancelled => {}
+            (ChangeEntry::Cancel | ChangeEntry::Resume, Some(change)) => {
+                *change = change.turned();
+                change.stage_at = version;
+                if change.is_copying() {
+                    change.stage = ChangeStage::Sweeping;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn advance_mode_change(&mut self, transition: &Transition) -> Result<(), String> {
+        use ChangeStage::{Copying, Draining, Frozen, Idle, Sweeping};
+        let (is_disturbed, has_reached_goal) = (self.is_piece_disturbed(), self.databases.has_reached_goal());
+        let change = self.databases.change.as_mut().expect("a change is running");
+        change.stage = match (change.stage, transition) {
+            (Idle, Transition::Copy(frontiers)) => {
+                for (number, split) in &mut change.layout.databases {
+                    split.other_frontier =
+                        frontiers.get(number).map_or(split.frontier, |to| SlotId::COUNT.min(*to));
+                }
+                change.attempt = self.version;
+                change.epoch = self.last_epoch;
+                Copying
+            }
+            (_, Transition::Pause { .. } | Transition::Freeze | Transition::Switch { .. })
+                if is_disturbed =>
+            {
+                return Err(RELOCATION_DISTURBED.into());
+            }
+            (Copying, &Transition::Pause { limit_ms }) => {
+                change.pause_ms = limit_ms;
+                Draining
+            }
+            (Draining, Transition::Freeze) => Frozen,
+            (Draining | Frozen, Transition::Reopen) => Copying,
+            (Frozen, Transition::Switch { .. }) | (Copying | Draining | Frozen, Transition::Abandon) => {
+                Sweeping
+            }
+            (Sweeping | Idle, Transition::Settle) => {
+                change.layout.databases.values_mut().for_each(|split| split.other_frontier = split.frontier);
+                change.is_followed = false;
+                Idle
+            }
+            _ => return Err(OVERTAKEN.into()),
+        };
+        change.stage_at = self.version;
+        match *transition {
+            Transition::Switch { revision } => self.databases.switch(revision),
+            Transition::Settle if has_reached_goal => self.databases.change = None,
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn follow_layout(
+        &mut self,
+        homes: &BTreeMap<u16, SlotId>,
+        layout: Option<&ChangeLayout>,
+    ) -> Result<(), String> {
+        let modes = &mut self.databases;
+        if modes.is_changing() && modes.change.is_none() {
+            return Err(ANOTHER_CHANGE.into());
+        }
+        modes.homes.clone_from(homes);
+        modes.closed_at = self.version;
+        modes.change = layout.map(|layout| ModeChange {
+            is_followed: true,
+            stage: ChangeStage::Sweeping,
+            ..ModeChange::new(layout.clone(), modes, self.version)
+        });
+        Ok(())
+    }
+}

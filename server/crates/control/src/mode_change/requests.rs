@@ -1,0 +1,196 @@
+//! What an operator asks of a change of mode: to begin it, to wait for it, and to cancel it. Any member takes these requests.
+
+use std::time::Duration;
+
+use carousel_cluster::config::{
+    ChangeEntry, ChangeOptions, ClusterState, Feature, ModeChange, NO_CHANGE, WantedModes,
+};
+use carousel_cluster::pieces::Planner;
+use carousel_cluster::planted::planted_limit;
+use carousel_protocol::SlotId;
+use carousel_protocol::admin::Databases;
+use carousel_protocol::mode_change::{ChangeEstimate, FollowedLayout};
+use tokio::time::{Instant, timeout};
+
+use super::member::{Task, ask_those_up};
+use super::sender::Sender;
+use super::survey::{Survey, measure};
+use super::{enter, until_state};
+use crate::catalog::error::{DatabaseError, Obstacle};
+use crate::error::{RequestError, Result};
+use crate::run::Control;
+
+/// A request fails when its change has made no progress for so many seconds. The change goes on.
+const STALL_SECONDS: u64 = 60;
+
+impl Control {
+    /// Checks that a change can begin, and that all its pieces will fit.
+    pub(crate) async fn rehearse_mode_change(
+        &self,
+        wanted: &WantedModes,
+        options: ChangeOptions,
+    ) -> Result<ChangeEstimate> {
+        let state = self.cluster()?;
+        let change = state.mode_change_for(wanted, options);
+        let sender = Sender::new(self);
+        let survey = Survey::take(&sender, &change).await?;
+        let sizes = measure(&sender, &state, &change).await?;
+        if !sizes.is_empty() {
+            survey.check_for_keys(self).await?;
+        }
+        let rehearsed = Planner { state: &state, sizes: &sizes }.rehearse(&change, &survey.rooms());
+        match rehearsed {
+            Ok(estimate) => Ok(estimate),
+            Err(shortage) => Err(survey.explain(&sender, &state, shortage).await.into()),
+        }
+    }
+
+    /// Begins a change, and waits for its end.
+    pub(crate) async fn change_modes(&self, wanted: &WantedModes, options: ChangeOptions) -> Result<()> {
+        self.rehearse_mode_change(wanted, options).await?;
+        let began = Instant::now();
+        let id = enter(self, ChangeEntry::Begin(wanted.clone(), options)).await?;
+        tracing::info!(databases = ?wanted.numbers, "changing the mode of databases while they serve");
+        self.await_modes(id, wanted).await?;
+        tracing::info!(ms = began.elapsed().as_millis(), "the databases have their new mode");
+        Ok(())
+    }
+
+    /// Waits for the running change, if that is the one which is wanted. If that one was cancelled, it goes on.
+    pub(crate) async fn join_mode_change(
+        &self,
+        state: &ClusterState,
+        wanted: &WantedModes,
+        may_evict: bool,
+    ) -> Result<()> {
+        let modes = &state.databases;
+        let is_wanted = |change: &ModeChange| {
+            let will_be_unsharded = |number: &u16| match modes.split_of(*number) {
+                Some(_) => change.layout.unshards,
+                None => modes.homes.contains_key(number),
+            };
+            wanted.numbers.iter().all(|number| will_be_unsharded(number) == wanted.is_unsharded)
+                && wanted.is_standalone.is_none_or(|is_standalone| is_standalone == change.ends_standalone)
+                && wanted.homes.is_empty()
+                && !change.is_followed
+        };
+        let change = modes.change.as_ref().ok_or(DatabaseError::Busy)?;
+        if !is_wanted(change) {
+            if !change.is_cancelled || !is_wanted(&change.turned()) {
+                return Err(DatabaseError::Busy.into());
+            }
+            enter(self, ChangeEntry::Resume).await?;
+        }
+        if may_evict && !change.options.may_evict {
+            // The change may just have ended.
+            let _ = enter(self, ChangeEntry::AllowEviction).await;
+        }
+        self.await_modes(modes.closed_at, wanted).await
+    }
+
+    /// Takes the databases of the running change back to the mode that they had, and waits for that.
+    pub(crate) async fn cancel_mode_change(&self) -> Result<Databases> {
+        let state = self.cluster()?;
+        state.require(Feature::OnlineModeChange)?;
+        let change =
+            state.databases.change.as_ref().ok_or_else(|| RequestError::Refused(NO_CHANGE.into()))?;
+        if change.is_followed {
+            return Err(Obstacle::Standby.into());
+        }
+        let way_back = if change.is_cancelled { change.clone() } else { change.turned() };
+        // A cancel is also taken while a node cannot tell its room.
+        if !change.is_cancelled
+            && let Ok(Some(obstacle)) = self.lack_of_room(&state, &way_back).await
+        {
+            return Err(obstacle.into());
+        }
+        enter(self, ChangeEntry::Cancel).await?;
+        tracing::info!("the change of mode is cancelled");
+        self.await_end(state.databases.closed_at).await?;
+        let homes = &self.cluster()?.databases.homes;
+        if way_back
+            .layout
+            .databases
+            .keys()
+            .any(|number| homes.contains_key(number) != way_back.layout.unshards)
+        {
+            return Err(DatabaseError::Resumed.into());
+        }
+        self.list_databases().await
+    }
+
+    /// What the remaining pieces of a change would lack.
+    async fn lack_of_room(&self, state: &ClusterState, change: &ModeChange) -> Result<Option<Obstacle>> {
+        let sender = Sender::new(self);
+        let survey = Survey::ask(&sender, change).await?;
+        let sizes = measure(&sender, state, change).await?;
+        let rehearsed = Planner { state, sizes: &sizes }.rehearse(change, &survey.rooms());
+        Ok(match rehearsed {
+            Ok(_) => None,
+            Err(shortage) => Some(survey.explain(&sender, state, shortage).await),
+        })
+    }
+
+    /// Gives a standby the layout that its keys have.
+    pub(crate) async fn follow_source_modes(
+        &self,
+        FollowedLayout { homes, change }: FollowedLayout,
+    ) -> Result<()> {
+        self.cluster()?.require(Feature::OnlineModeChange)?;
+        let mut splits = change.iter().flat_map(|layout| layout.databases.values());
+        if splits.any(|split| split.frontier.max(split.other_frontier) > SlotId::COUNT) {
+            return Err(RequestError::Refused(
+                "that is no layout: a frontier is beyond the last slot".into(),
+            ));
+        }
+        if !ask_those_up(self, Task::Survey([].into())).await?.0.facts().is_standby {
+            return Err(DatabaseError::NoStandby.into());
+        }
+        enter(self, ChangeEntry::Follow { homes, change }).await?;
+        // The next changes may delete the keys of the old layout.
+        ask_those_up(self, Task::Confirm).await.map(drop)
+    }
+
+    async fn await_modes(&self, id: u64, wanted: &WantedModes) -> Result<()> {
+        self.await_end(id).await?;
+        let state = self.cluster()?;
+        let modes = &state.databases;
+        let has_mode = |number: &u16| modes.homes.contains_key(number) == wanted.is_unsharded;
+        let is_done = wanted.numbers.iter().all(has_mode)
+            && wanted.is_standalone.is_none_or(|it| it == modes.is_standalone);
+        if is_done { Ok(()) } else { Err(DatabaseError::Cancelled.into()) }
+    }
+
+    /// Waits for the end of the change that began at this version.
+    async fn await_end(&self, id: u64) -> Result<()> {
+        let seconds = planted_limit("CAROUSEL_PLANTED_STALL_SECONDS", STALL_SECONDS);
+        // Attempts that fail again and again are work, but no progress.
+        let mark_of = |state: &ClusterState| {
+            let change = state.databases.change.as_ref().filter(|_| state.databases.closed_at == id)?;
+            let frontiers: u64 =
+                change.layout.databases.values().map(|split| u64::from(split.frontier)).sum();
+            Some((
+                frontiers,
+                (!change.progress.is_retrying).then_some(change.progress.beat),
+                change.progress.bytes_done,
+            ))
+        };
+        let mut bytes_max = 0;
+        while let Some((frontiers, beat, bytes_done)) = mark_of(&*self.cluster()?) {
+            bytes_max = bytes_done.max(bytes_max);
+            let has_advanced = |state: &ClusterState| {
+                mark_of(state).is_none_or(|now| {
+                    now.0 != frontiers || now.1.is_some() && now.1 != beat || now.2 > bytes_max
+                })
+            };
+            if timeout(Duration::from_secs(seconds), until_state(self, has_advanced)).await.is_err() {
+                let obstacle =
+                    self.cluster()?.databases.change.as_ref().and_then(|it| it.progress.obstacle.clone());
+                let why =
+                    obstacle.unwrap_or_else(|| "it is interrupted, or the config group has no leader".into());
+                return Err(DatabaseError::Stalled { seconds, why }.into());
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,193 @@
+//! The driver's side of the copy of a piece: decides what is read and written.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use carousel_cluster::SlotMask;
+use carousel_cluster::config::ClusterState;
+use carousel_commands::{EffectsBuf, append_payload, store_stray_count};
+use carousel_protocol::mode_change::ChangeLayout;
+use carousel_protocol::{Database, NodeId, ShardId, SlotId};
+use serde::{Deserialize, Serialize};
+
+use super::pass::slots_of;
+use super::{Progress, Round, Step, Task};
+use crate::blob::Blob;
+
+/// What one round writes: about a millisecond of work.
+const ROUND_BYTES: usize = 256 << 10;
+/// The same while clients' writes or requests wait.
+const HURRIED_ROUND_BYTES: usize = 4 << 20;
+/// Copies are collected until they make records of this size, because a record costs more than a small key.
+const RECORD_BYTES: usize = 64 << 10;
+/// The most that is collected.
+const COLLECTED_BYTES_MAX: usize = 4 << 20;
+/// The copy no longer pauses if clients write so much to the piece between two reads.
+const HURRYING_BYTES: usize = 256 << 10;
+
+/// What a read is for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Reading {
+    /// Clients go on writing.
+    Live,
+    /// The databases are frozen, so a complete answer has the last change.
+    Last,
+}
+
+/// Copies one piece. Each *pass* brings the targets up to date with one moment of each source.
+pub struct Copier {
+    layout: ChangeLayout,
+    step: Step,
+    reading: Reading,
+    /// The sources of each shard, by the first of them. They are taken when the first read is sent.
+    sources: BTreeMap<SlotId, Vec<SlotId>>,
+    is_read_complete: bool,
+    is_hurried: bool,
+    reads: u64,
+    writes: u64,
+    collected: BTreeMap<SlotId, BTreeMap<Database, Vec<u8>>>,
+    /// The slots of `collected`, the one that has waited longest first.
+    unwritten: VecDeque<SlotId>,
+    collected_bytes: usize,
+    written_bytes: u64,
+    /// The number of keys in each table that has been written.
+    copied_keys: BTreeMap<(Database, SlotId), u64>,
+    has_counted_strays: bool,
+}
+
+impl Copier {
+    /// For the piece whose copy has just begun in this state.
+    pub fn new(state: &ClusterState) -> Self {
+        let slots = slots_of(state, |split| !split.has_strays_at_home(), |split| split.has_strays_at_home());
+        let mut by_shard = BTreeMap::<(NodeId, ShardId), Vec<SlotId>>::new();
+        for slot in slots.iter() {
+            let primary = state.slots.run_of(slot).map(|run| run.primary()).unwrap_or_default();
+            let shards = state.members.get(&primary).map_or(1, |member| member.spec.shards);
+            by_shard.entry((primary, ShardId::of_slot(slot, shards))).or_default().push(slot);
+        }
+        Self {
+            layout: state.databases.change.as_ref().map(|change| change.layout.clone()).unwrap_or_default(),
+            step: Step::of(state, Task::Write { number: 0, copies: Vec::new() }),
+            reading: Reading::Live,
+            sources: by_shard.into_values().map(|slots| (slots[0], slots)).collect(),
+            is_read_complete: false,
+            is_hurried: false,
+            reads: 0,
+            writes: 0,
+            collected: BTreeMap::new(),
+            unwritten: VecDeque::new(),
+            collected_bytes: 0,
+            written_bytes: 0,
+            copied_keys: BTreeMap::new(),
+            has_counted_strays: false,
+        }
+    }
+
+    /// Begins another pass. For the last one, `state` must have the databases frozen.
+    pub fn begin_pass(&mut self, state: &ClusterState, reading: Reading) {
+        self.step.version = state.version;
+        self.reading = reading;
+        self.is_read_complete = false;
+        self.has_counted_strays = false;
+    }
+
+    /// `None` when the pass is complete. The driver must deliver every step of a round before it asks for the next.
+    pub fn next_round(&mut self) -> Option<Round> {
+        let bytes_wanted = COLLECTED_BYTES_MAX.min(self.collected.len() * RECORD_BYTES).max(1);
+        if !self.is_read_complete && self.collected_bytes < bytes_wanted && !self.sources.is_empty() {
+            return Some(self.take_reads());
+        }
+        if self.unwritten.is_empty() && self.reading == Reading::Last && !self.has_counted_strays {
+            self.count_strays();
+        }
+        (!self.unwritten.is_empty()).then(|| self.take_writes())
+    }
+
+    /// Takes a slot's answer.
+    pub fn receive(&mut self, slot: SlotId, progress: Progress) {
+        match progress {
+            Progress::Read { copies, is_complete, written_bytes } => {
+                self.is_read_complete &= is_complete;
+                self.is_hurried |= written_bytes >= HURRYING_BYTES;
+                copies
+                    .into_iter()
+                    .for_each(|(target, database, effects)| self.collect(target, database, &effects));
+            }
+            Progress::Written(keys) => {
+                self.copied_keys.extend(keys.into_iter().map(|(database, keys)| ((database, slot), keys)));
+            }
+            Progress::Measured { .. } | Progress::Swept(_) => {}
+        }
+    }
+
+    /// Whether clients would wait if the driver paused between two rounds.
+    pub fn is_hurried(&self) -> bool {
+        self.is_hurried || self.reading == Reading::Last
+    }
+
+    /// The bytes that have been sent to the targets.
+    pub fn written_bytes(&self) -> u64 {
+        self.written_bytes
+    }
+
+    /// The slots that have been written.
+    pub fn targets(&self) -> SlotMask {
+        self.copied_keys.keys().map(|(_, slot)| *slot).collect()
+    }
+
+    fn take_reads(&mut self) -> Round {
+        self.reads += 1;
+        self.is_read_complete = true;
+        self.is_hurried = false;
+        let read = |(first, slots): (&SlotId, &mut Vec<SlotId>)| {
+            let task = Task::Read { number: self.reads, slots: std::mem::take(slots), reading: self.reading };
+            (*first, Step { task, ..self.step })
+        };
+        self.sources.iter_mut().map(read).collect()
+    }
+
+    fn take_writes(&mut self) -> Round {
+        self.writes += 1;
+        let bytes_max = if self.is_hurried() { HURRIED_ROUND_BYTES } else { ROUND_BYTES };
+        let mut round = Vec::new();
+        let mut bytes = 0;
+        while bytes < bytes_max
+            && let Some(slot) = self.unwritten.pop_front()
+        {
+            let collected = self.collected.remove(&slot).expect("an unwritten slot has copies");
+            bytes += collected.values().map(Vec::len).sum::<usize>();
+            let copies = collected.into_iter().map(|(database, effects)| (database, Blob(effects))).collect();
+            round.push((slot, Step { task: Task::Write { number: self.writes, copies }, ..self.step }));
+        }
+        self.collected_bytes -= bytes;
+        self.written_bytes += bytes as u64;
+        round
+    }
+
+    fn collect(&mut self, target: SlotId, database: Database, effects: &[u8]) {
+        let of_slot = self.collected.entry(target).or_insert_with(|| {
+            self.unwritten.push_back(target);
+            BTreeMap::new()
+        });
+        let collected = of_slot.entry(database).or_default();
+        self.collected_bytes -= collected.len();
+        append_payload(collected, effects);
+        self.collected_bytes += collected.len();
+    }
+
+    /// The keys that leave a home become strays there. Their number is that of their copies.
+    fn count_strays(&mut self) {
+        self.has_counted_strays = true;
+        let mut counts = BTreeMap::<(SlotId, Database), u64>::new();
+        for (&(database, slot), keys) in &self.copied_keys {
+            let split = self.layout.databases[&database.get()];
+            if slot != split.home {
+                *counts.entry((split.home, database)).or_default() += keys;
+            }
+        }
+        for ((home, database), count) in counts {
+            let mut effects = EffectsBuf::default();
+            store_stray_count(database, count, &mut effects);
+            self.collect(home, database, &effects.take());
+        }
+    }
+}

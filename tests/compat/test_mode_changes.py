@@ -51,7 +51,7 @@ def test_values_expiry_times_and_stream_groups_stay(proxy_trio):
     before = contents(node, 2)
     assert {kind for kind, *_ in before.values()} == {b"string", b"list", b"set", b"hash", b"zset", b"stream"}
     for action in THERE_AND_BACK:
-        assert "writes will wait for about" in admin(node, "database", action, 2)
+        assert "reads and writes go on" in admin(node, "database", action, 2)
         assert contents(node, 2) == before
         listed = databases(node)[2]
         assert (listed["mode"], listed["keys"]) == (f"{action}ed", len(before))
@@ -151,27 +151,32 @@ def test_a_change_that_just_fits_evicts_nothing(tmp_path):
     assert [one["keys"] for one in databases(node)[:2]] == [20_000, 10_000]
 
 
-def test_sessions_refuse_a_change_and_tokens_and_versions_rise_after_it(proxy_trio):
+def test_a_lock_stays_with_its_session_and_tokens_and_versions_rise(proxy_trio):
     node, tokens, versions = proxy_trio.nodes[0], [], []
     with Client(node.proxy_port, 7) as client:
-        for action in (*THERE_AND_BACK, "unshard"):
-            session = client.call("CO.OPEN", "lock", 60_000)
-            tokens.append(client.call("CO.LOCK", "lock", session, 1))
+        session = client.call("CO.OPEN", "lock", 60_000)
+        for number, action in enumerate((*THERE_AND_BACK, "unshard"), 1):
+            tokens.append(client.call("CO.LOCK", "lock", session, number))
             versions += [client.call("CO.PUT", "setting", "VALUE", action)[1] for _ in range(20)]
-            assert "database 7 has open sessions" in refusal(node, "database", action, 7)
-            assert client.call("CO.CLOSE", "lock", session) == 1
             admin(node, "database", action, 7)
+            assert client.call("CO.LOCK", "lock", session, number) == tokens[-1]
+            assert client.call("CO.UNLOCK", "lock", session, number) == 1
             [[_, version, _, _, value]] = client.call("CO.GET", "setting")[1]
             assert version >= versions[-1] and value == action
+        client.call("CO.LOCK", "elsewhere", session, 9)
+        assert f"session {session} of database 7 has the key 'elsewhere'" in refusal(node, "database", "shard", 7)
+        assert client.call("CO.CLOSE", "lock", session) == 1
     assert tokens == sorted(set(tokens)) and versions == sorted(set(versions))
 
 
-def test_a_change_needs_memory_and_all_nodes(tmp_path):
+def test_a_change_needs_memory_for_its_largest_hash_tag_and_all_nodes(tmp_path):
     cluster = harness.Cluster(tmp_path, proxy=True, settings=["--maxmemory", "48mb"]).create(3)
     node = cluster.nodes[0]
-    fill(node, 0, 2_500, "x" * 10_000)
-    assert "do not fit" in refusal(node, "database", "unshard", 0)
+    assert set(write(node, 0, (["SET", f"{{large}}{n}", "x" * 10_000] for n in range(2_500)))) == {"OK"}
+    said = refusal(node, "database", "unshard", 0)
+    assert "do not fit" in said and "hash tag 'large' of database 0" in said
     assert "there is no database 16" in refusal(node, "database", "unshard", 16)
+    assert "no database is changing" in refusal(node, "database", "cancel")
     assert write(node, 1, [["SET", "key", 1]]) == ["OK"]
     cluster.nodes[2].stop()
     assert cluster.nodes[2].address in refusal(node, "database", "unshard", 1)
@@ -235,6 +240,8 @@ def test_nodes_and_the_tool_are_killed_during_changes(tmp_path, series):
             harness.start_all(cluster.nodes)
             ledger.await_writes()
             cluster.settled(balanced=True)
+            eventually("the change ends by itself", lambda: "mode_change" not in cluster.status())
+            assert databases(first)[0]["mode"] == f"{action}ed"
             keys = ask(first.proxy_port, "KEYS", "key:*")
             assert not isinstance(keys, Error) and len(keys) == len(set(keys)) == count
     ledger.check(first.proxy_port)

@@ -55,7 +55,7 @@ def test_noloop_hides_writes_on_several_slots(connect, index):
     script = ["EVAL", "for _, key in ipairs(KEYS) do redis.call('INCR', key) end return 0", len(own), *own]
     writes = [["MSET", *(word for key in own for word in (key, 1))], script, ["MOVE", own[0], 2]]
     assert client.pipeline(*writes) == ["OK", 0, 1]
-    # Each shard reports its keys in order, so an invalidation of an own write would come before this one, or make a second.
+    # Each shard reports its keys in order, so an invalidation of an own write would come first, or be a second one.
     other.call("MSET", foreign, 0, *(word for key in own for word in (key, 0)))
     invalidated = []
     while len(invalidated) <= len(own):

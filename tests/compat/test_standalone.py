@@ -67,7 +67,7 @@ def test_waiting_clients_of_a_lone_node_stay_connected(tmp_path):
         eventually("both wait", lambda: info(lone, "clients")["blocked_clients"] == "2")
 
         said = admin(lone, "create", "--standalone", "--wait", *(node.address for node in nodes))
-        assert said.index("SWAPDB") < said.index("writes will wait for about") < said.index("created cluster")
+        assert said.index("SWAPDB") < said.index("reads and writes go on") < said.index("created cluster")
 
         other = stack.enter_context(Client(nodes[2].port, 2))
         other.pipeline(["RPUSH", "low", "job"], ["XADD", "events", "2-1", "n", 2], ["SET", "page", "new"])

@@ -31,6 +31,7 @@ LIMITS: dict[str, tuple[object, ...]] = {
     "CAROUSEL_PLANTED_SEGMENT_BYTES": (None, 32_768),
     "CAROUSEL_PLANTED_CHUNK_BYTES": (None, 300),
     "CAROUSEL_PLANTED_TAIL_BYTES": (None, None, 20_000),
+    "CAROUSEL_PLANTED_PIECES": (None, 2, 3, 3),
 }
 
 
@@ -196,6 +197,8 @@ class Deployment:
     async def trouble(self) -> str | None:
         for host in self.hosts:
             reply = await ask(host, "CAROUSEL", "STATUS")
-            if isinstance(reply, Error) or not is_healthy(status := json.loads(reply)) or status["rebalance"]:
+            if isinstance(reply, Error) or not is_healthy(status := json.loads(reply)):
+                return f"{host}: {reply}"
+            if status["rebalance"] or status.get("mode_change"):
                 return f"{host}: {reply}"
         return None

@@ -201,7 +201,7 @@ async def create(scene: Scene) -> None:
     if addresses[0] in str(await ask(deployment.nodes[1].ip, "CAROUSEL", "STATUS")):
         deployment.shape = "standalone"
     else:
-        # Open sessions prevent it.
+        # A session with locks in several slots prevents it.
         for node in deployment.nodes[1:]:
             node.kill()
 
@@ -213,7 +213,16 @@ async def hand_over(scene: Scene) -> None:
 async def change_mode(scene: Scene) -> None:
     deployment = scene.deployment
     is_sharded = await deployment.home_slot() is None
-    await deployment.admin("database", "unshard" if is_sharded else "shard", deployment.database)
+    action = "unshard" if is_sharded else "shard"
+    change = asyncio.ensure_future(deployment.admin("database", action, deployment.database))
+    if scene.dice.random() < 0.2:
+        await asyncio.wait([change], timeout=scene.dice.uniform(0, 1))
+        await deployment.admin("database", "cancel")
+    # Each piece should meet requests.
+    while not change.done():
+        scene.burst(0.02)
+        await asyncio.wait([change], timeout=0.15)
+    await change
 
 
 def repeated(operation: Callable[[Scene], Task]) -> Callable[[Scene], Task]:

@@ -124,6 +124,7 @@ class Scans(Trials):
             if self.succeeded(reply := await connection.call("KEYS", "*scanned:*")):
                 missing = self.keys - set(reply)
                 assert not missing, f"KEYS at {endpoint} has missed {sorted(missing)}"
+                assert len(reply) == len(set(reply)), f"KEYS at {endpoint} has returned a key twice"
         return True
 
 

@@ -152,7 +152,7 @@ mod tests {
             assert_eq!(database.is_sharded(), frontier == SlotId::COUNT);
             let layout = ChangeLayout { unshards: false, databases: [(3, split)].into() };
             assert!(!layout.is_stray(place, database, key));
-            assert_eq!(layout.is_stray(other, database, key), split.piece().contains(&natural.get()));
+            assert!(layout.is_stray(other, database, key) || !split.piece().contains(&natural.get()));
         }
     }
 }

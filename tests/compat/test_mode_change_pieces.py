@@ -130,6 +130,16 @@ def test_a_cancel_is_refused_without_room_and_can_be_taken_back(tmp_path):
     assert len(scan(node)) == 1_000
 
 
+def test_flushdb_empties_a_mixed_database(tmp_path):
+    node = standalone(tmp_path, 2, keys=600).nodes[0]
+    with half_sharded(tmp_path, node) as command:
+        assert ask(node.port, "FLUSHDB") == "OK"
+        assert ask(node.port, "KEYS", "*") == []
+        command.release()
+        assert command.says("database 0 is sharded").child.wait(timeout=60) == 0
+    assert ask(node.port, "DBSIZE") == 0
+
+
 def test_a_command_fails_without_progress_and_the_change_goes_on_after_a_restart(tmp_path, monkeypatch):
     monkeypatch.setenv("CAROUSEL_PLANTED_STALL_SECONDS", "5")
     cluster = standalone(tmp_path, keys=600)

@@ -14,13 +14,13 @@ use carousel_search::{Definition, Error, Part, Task, change_of};
 use carousel_shard::Refusal;
 use carousel_shard::command::{Caller, OwnedCommand};
 use carousel_shard::slot::Serve;
-use futures::future::join_all;
+use futures::future::{LocalBoxFuture, join_all};
 
 use super::message::{Call, Response, Search};
 use super::serve::{WAIT_NS_MAX, refusal_of_node};
 use super::{Proxy, given_up};
 use crate::execute::reply_of;
-use crate::search::{Asked, Reader, Source, deadline_ns, execute_task, is_query, writer};
+use crate::search::{Asked, Primaries, Reader, Source, deadline_ns, execute_task, is_query, writer};
 use crate::worker::{SearchHost, ShardHandle, waits_on};
 
 /// The keys that `FT.DROPINDEX ... DD` deletes at once.
@@ -62,7 +62,7 @@ impl Proxy {
         out: &mut ReplyWriter<'_>,
     ) -> Result<(), Error> {
         let (reader, id) =
-            (Reader { handle: &self.handle, source: Source::Primaries(self) }, command.spec.id);
+            (Reader { handle: &self.handle, source: Source::Primaries(&**self) }, command.spec.id);
         if is_query(command.spec) || id == CommandId::FtCursor {
             return reader.read(caller, command, out).await;
         }
@@ -131,7 +131,7 @@ impl Proxy {
     }
 
     /// The answers of the primaries, which together cover each slot of the command's database once.
-    pub(crate) async fn ask_indexes(
+    async fn ask_indexes(
         &self,
         (index, command, until_ns): Asked<'_>,
         task: Task,
@@ -171,6 +171,16 @@ impl Proxy {
                 return Err(Error::Refused(given_up(slot, &routes, reason)));
             }
         }
+    }
+}
+
+impl Primaries for Proxy {
+    fn ask<'a>(&'a self, asked: Asked<'a>, task: Task) -> LocalBoxFuture<'a, Result<Vec<Part>, Error>> {
+        Box::pin(self.ask_indexes(asked, task))
+    }
+
+    fn are_several(&self) -> bool {
+        self.routes().slots_by_target().len() > 1
     }
 }
 

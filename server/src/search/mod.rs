@@ -18,9 +18,8 @@ use carousel_protocol::resp::{ReplyWriter, Version};
 use carousel_search::limits::QUERY_STEP_NS;
 use carousel_search::{Definition, Error, Pace, Part, Request, Task};
 use carousel_shard::command::{Caller, OwnedCommand};
+use futures::future::LocalBoxFuture;
 
-use crate::execute::error_reply;
-use crate::remote::Proxy;
 use crate::worker::{HeldSlot, SearchHost, ShardHandle};
 
 /// An index, the command that reads it, and the monotonic time at which that is late.
@@ -35,9 +34,18 @@ pub(crate) struct Reader<'a> {
 /// Where the parts of a result come from.
 #[derive(Clone, Copy)]
 pub(crate) enum Source<'a> {
-    Primaries(&'a Proxy),
+    Primaries(&'a dyn Primaries),
     /// This thread's shard, where a transaction has the slot of an unsharded database.
     Transaction(HeldSlot),
+}
+
+/// The way to the primaries of all slots.
+pub(crate) trait Primaries {
+    /// Their answers, which together cover each slot of the command's database once.
+    fn ask<'a>(&'a self, asked: Asked<'a>, task: Task) -> LocalBoxFuture<'a, Result<Vec<Part>, Error>>;
+
+    /// Whether they are more than one shard.
+    fn are_several(&self) -> bool;
 }
 
 /// Whether a command only reads indexes. `FT.CURSOR` does not count, because a cursor belongs to one node.
@@ -65,14 +73,18 @@ pub(crate) async fn query_in_transaction(
     let reader = Reader { handle: &handle, source: Source::Transaction(held) };
     loop {
         let (version, mut reply) = (handle.node.search.catalog.version(), Vec::new());
-        match reader.read(caller, &command, &mut writer(&handle, &mut reply, caller.version)).await {
+        let read = reader.read(caller, &command, &mut writer(&handle, &mut reply, caller.version)).await;
+        let text = match read {
             Ok(()) => return reply,
             // The index has been altered or dropped meanwhile.
-            Err(Error::Retry) if handle.node.search.catalog.version() != version => {}
+            Err(Error::Retry) if handle.node.search.catalog.version() != version => continue,
             // `TRYAGAIN` would tell the client to send the whole script again.
-            Err(Error::Retry) => return error_reply("ERR The index is not available on this node yet"),
-            Err(error) => return error_reply(&error.into_text()),
-        }
+            Err(Error::Retry) => "ERR The index is not available on this node yet".into(),
+            Err(error) => error.into_text(),
+        };
+        reply.clear();
+        ReplyWriter::new(&mut reply, caller.version).error(&text);
+        return reply;
     }
 }
 
@@ -135,7 +147,7 @@ impl<'a> Reader<'a> {
     /// Parts that together cover each slot of the command's database once.
     async fn ask(&self, asked: Asked<'_>, task: Task) -> Result<Vec<Part>, Error> {
         match self.source {
-            Source::Primaries(proxy) => proxy.ask_indexes(asked, task).await,
+            Source::Primaries(primaries) => primaries.ask(asked, task).await,
             Source::Transaction(held) => {
                 let (index, command, until_ns) = asked;
                 let slots = SlotMask::from_iter([held.slot]);
@@ -149,6 +161,6 @@ impl<'a> Reader<'a> {
     /// Whether the parts come from several shards.
     fn is_spread(&self, database: Database) -> bool {
         database.home().is_none()
-            && matches!(self.source, Source::Primaries(proxy) if proxy.routes().slots_by_target().len() > 1)
+            && matches!(self.source, Source::Primaries(primaries) if primaries.are_several())
     }
 }

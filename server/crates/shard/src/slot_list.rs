@@ -186,7 +186,7 @@ impl Shard {
             tables: &mut self.tables,
             effects: &mut self.effects,
             reply: ReplyWriter::new(out, version).up_to(self.rules.reply_bytes_max),
-            database: command.database,
+            database: command.database.plain(),
             database_count: self.config.options.databases,
             value_bytes_max: self.rules.value_bytes_max,
             owned: &|slot| slots.binary_search(&slot).is_ok(),

@@ -539,7 +539,7 @@ impl Shard {
             effects: &mut self.effects,
             reply: ReplyWriter::new(&mut no_reply, Version::Resp2),
             slot,
-            database: check.database,
+            database: check.database.plain(),
             database_count: self.config.options.databases,
             value_bytes_max: self.rules.value_bytes_max,
             owned: &|_| false,

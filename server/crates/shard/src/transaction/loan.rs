@@ -80,7 +80,7 @@ impl Borrower {
             effects: &mut self.effects,
             reply: ReplyWriter::new(out, request.version).up_to(rules.requests.reply_bytes_max),
             slot: request.slot,
-            database: request.database,
+            database: request.database.plain(),
             database_count: rules.database_count,
             value_bytes_max: rules.requests.value_bytes_max,
             owned: &|_| true,

@@ -54,7 +54,7 @@ fn a_transaction_sees_its_writes_without_waiting_for_a_query() {
     shard.indexes.during_slow_query(&shard, || {
         shard.is_in_transaction.set(true);
         // Waiting for the index would end as late.
-        shard.pauses_left.set(1000);
+        shard.pauses_left.set(100_000);
         put(&shard, 0, 200, None);
         put(&shard, 2, 300, None);
         assert_eq!(page(&shard, "@n:[0 999]", "SORTBY n"), [(key(1), 100), (key(0), 200), (key(2), 300)]);

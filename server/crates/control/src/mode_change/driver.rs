@@ -125,13 +125,14 @@ impl<'a> Driver<'a> {
     /// Deletes the strays from all replicas. Once the piece is settled, a stray that a failover brought back would count as a key.
     async fn sweep(&self, state: &ClusterState, change: &ModeChange) -> Result<()> {
         let control = self.sender.control;
-        let sweep = Some((change.stage_at, state.last_epoch));
+        let (pass, sweep) = (Pass::sweeping(state), Some((change.stage_at, state.last_epoch)));
+        let slots = Box::new(pass.open_slots());
         if *self.swept.lock() != sweep {
-            self.sender.run(Pass::sweeping(state), drop).await?;
+            self.sender.run(pass, drop).await?;
             *self.swept.lock() = sweep;
         }
         ask_all(control, Task::Confirm).await?;
-        work_at_shard(control, ModeWork::AwaitReplicas(Box::new(Pass::sweeping(state).open_slots()))).await?;
+        work_at_shard(control, ModeWork::AwaitReplicas(slots)).await?;
         ask_all(control, Task::Sync).await?;
         match control.cluster()?.last_epoch == state.last_epoch {
             true => Ok(()),

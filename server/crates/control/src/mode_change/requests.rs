@@ -38,11 +38,7 @@ impl Control {
         if !sizes.is_empty() {
             survey.check_for_keys(self).await?;
         }
-        let rehearsed = Planner { state: &state, sizes: &sizes }.rehearse(&change, &survey.rooms());
-        match rehearsed {
-            Ok(estimate) => Ok(estimate),
-            Err(shortage) => Err(survey.explain(&sender, &state, shortage).await.into()),
-        }
+        Ok(survey.rehearse(&sender, Planner { state: &state, sizes: &sizes }, &change).await?)
     }
 
     /// Begins a change, and waits for its end.
@@ -124,11 +120,7 @@ impl Control {
         let sender = Sender::new(self);
         let survey = Survey::ask(&sender, change).await?;
         let sizes = measure(&sender, state, change).await?;
-        let rehearsed = Planner { state, sizes: &sizes }.rehearse(change, &survey.rooms());
-        Ok(match rehearsed {
-            Ok(_) => None,
-            Err(shortage) => Some(survey.explain(&sender, state, shortage).await),
-        })
+        Ok(survey.rehearse(&sender, Planner { state, sizes: &sizes }, change).await.err())
     }
 
     /// Gives a standby the layout that its keys have.

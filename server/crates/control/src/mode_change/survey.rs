@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use carousel_cluster::config::{ClusterState, ModeChange};
-use carousel_cluster::pieces::{Room, Shortage, Size, Sizes, piece_bytes_max};
+use carousel_cluster::pieces::{Planner, Room, Shortage, Size, Sizes, piece_bytes_max};
+use carousel_protocol::mode_change::ChangeEstimate;
 use carousel_protocol::{Database, NodeId, SlotId};
 use carousel_shard::mode_change::{Facts, Pass, Progress};
 use tokio::time::timeout;
@@ -105,6 +106,19 @@ impl Survey {
         self.0.0.iter().filter_map(|(node, answer)| Some((*node, answer.room?.0))).collect()
     }
 
+    /// Goes through the remaining pieces of a change, with the room that the members have now.
+    pub(super) async fn rehearse(
+        &self,
+        sender: &Sender<'_>,
+        planner: Planner<'_>,
+        change: &ModeChange,
+    ) -> Result<ChangeEstimate, Obstacle> {
+        match planner.rehearse(change, &self.rooms()) {
+            Ok(estimate) => Ok(estimate),
+            Err(shortage) => Err(self.explain(sender, planner.state, shortage).await),
+        }
+    }
+
     /// Says what does not fit where.
     pub(super) async fn explain(
         &self,
@@ -132,7 +146,7 @@ impl Survey {
     }
 }
 
-fn obstacle_of(shortage: Shortage, node: String, what: String, limit: MemoryLimit) -> Obstacle {
+pub(crate) fn obstacle_of(shortage: Shortage, node: String, what: String, limit: MemoryLimit) -> Obstacle {
     let Shortage { needed_bytes, free_bytes, .. } = shortage;
     match shortage.is_disk {
         // A room counts half of the disk.

@@ -3,21 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use carousel_cluster::config::{ClusterState, WantedModes};
+use carousel_cluster::pieces::{Room, TABLE_BYTES};
 use carousel_protocol::{NodeId, SlotId};
 use carousel_shard::relocation::Coordination;
 
 use super::ask_all;
 use super::member::{Task, coordination_here};
 use crate::catalog::databases::Usage;
-use crate::catalog::error::{DatabaseError, MemoryLimit, Obstacle};
+use crate::catalog::error::{DatabaseError, MemoryLimit};
 use crate::error::Result;
-use crate::mode_change::survey::check_members;
+use crate::mode_change::survey::{check_members, obstacle_of};
 use crate::run::Control;
-
-/// What a sharded database takes in each slot, besides its keys.
-const TABLE_BYTES: u64 = 256;
-/// A cache must not evict for the new copy, so the estimate of its size has this margin.
-const MARGIN_PERCENT: u64 = 20;
 
 pub(crate) async fn check_cluster(
     control: &Control,
@@ -33,17 +29,11 @@ pub(crate) async fn check_cluster(
     let all_stats = check_members(control, ClusterState::pending_failback).await?;
     for (id, added) in added_bytes(state, wanted, &usage) {
         let Some(stats) = all_stats.get(&id).filter(|stats| stats.bytes_max > 0) else { continue };
-        let needed = added + added * MARGIN_PERCENT / 100;
-        let free = stats.bytes_max.saturating_sub(stats.bytes);
-        if needed > free {
-            return Err(Obstacle::NoMemory {
-                node: state.address_of(id),
-                what: "the new copy beside the old one".into(),
-                needed_mib: needed.div_ceil(1 << 20),
-                free_mib: free >> 20,
-                limit: MemoryLimit::Maxmemory,
-            }
-            .into());
+        let room =
+            Room { memory_bytes: Some(stats.bytes_max.saturating_sub(stats.bytes)), ..Room::default() };
+        if let Some(shortage) = room.lack_for_piece(id, added) {
+            let what = "the new copy beside the old one".into();
+            return Err(obstacle_of(shortage, state.address_of(id), what, MemoryLimit::Maxmemory).into());
         }
     }
     Ok(())

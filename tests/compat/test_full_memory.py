@@ -139,7 +139,7 @@ def test_a_database_that_has_shrunk_catches_up_before_one_that_has_grown():
         with peaks([away]) as highest:
             away.start()
             assert_equal_copies(nodes)
-        assert highest[away] < 175 * MIB and keys_in(away) == 5_500
+        assert highest[away] < promised_bytes(128 * MIB, SHARDS) and keys_in(away) == 5_500
 
 
 @pytest.mark.parametrize(("emptied", "filled"), [(1, 0), pytest.param(0, 1, marks=pytest.mark.long)])
@@ -155,7 +155,7 @@ def test_nothing_is_evicted_for_stale_copies(emptied, filled):
         with peaks([away]) as highest:
             away.start()
             assert_equal_copies(nodes)
-        assert keys_in(first, filled) == 6_000 and highest[away] < 175 * MIB
+        assert keys_in(first, filled) == 6_000 and highest[away] < promised_bytes(128 * MIB, SHARDS)
 
 
 def test_a_node_that_returns_with_a_lower_limit_costs_only_the_difference():

@@ -1,6 +1,7 @@
 """A large database changes its mode piece by piece, and serves in between."""
 
 import json
+import re
 import shutil
 import socket
 import sys
@@ -17,6 +18,7 @@ import rq
 from redis.crc import key_slot
 
 import harness
+import healing
 import moments
 import rq_tasks
 import test_archive
@@ -226,6 +228,39 @@ def test_a_backup_an_archive_and_a_standby_take_a_mixed_database(tmp_path):
     for stored in (archive, tmp_path / "backup"):
         admin(target, "restore", stored, "--replace")
         assert [ask(target.port, "GET", EARLY), ask(target.port, "DBSIZE")] == ["moved", KEYS + 2]
+
+
+def test_a_standby_shows_every_key_while_its_source_changes_its_mode(tmp_path):
+    source, standby = standalone(tmp_path, 1, keys=1_000).nodes[0], standalone(tmp_path, 1, keys=0).nodes[0]
+
+    def change_both_ways():
+        for action in ("shard", "unshard"):
+            admin(source, "database", action, 0)
+            test_standby.await_moment(standby)
+
+    with Program(tmp_path, standby, "standby", "--from", source.address) as follower:
+        follower.says("follows")
+        test_standby.await_moment(standby)
+        with Client(standby.port) as client, ThreadPoolExecutor() as pool:
+            changes, counts = pool.submit(change_both_ways), set()
+            while not changes.done():
+                *found, size = client.pipeline(*(["EXISTS", f"key:{n}"] for n in range(0, 1_000, 20)), ["DBSIZE"])
+                counts.add((found.count(1), size))
+            changes.result()
+    assert counts == {(50, 1_000)}
+    assert "standby" in ask(source.port, "CAROUSEL", "DATABASE", "PAUSE").text
+
+
+def test_a_client_that_reads_no_replies_does_not_prolong_the_pauses(tmp_path):
+    cluster = standalone(tmp_path, 2, keys=0, settings=["--loglevel", "debug"])
+    node = cluster.nodes[0]
+    assert ask(node.port, "SET", "big", "x" * 1_000_000) == "OK"
+    with Client(node.port) as stuck:
+        stuck.send(*[["GET", "big"]] * 100)
+        eventually("it is idle", lambda: re.search("idle=[3-9] .*cmd=get", ask(node.port, "CLIENT", "LIST")))
+        admin(node, "database", "shard", 0)
+    logs = "".join(map(healing.log, cluster.nodes))
+    assert "a piece has been switched" in logs and "outlasted a pause of 1000 ms" not in logs
 
 
 def test_a_stored_directory_and_a_stored_archive_of_a_mixed_database_open(tmp_path):

@@ -315,6 +315,7 @@ impl Writer {
             return self.commit().await;
         }
         self.note.layout = Some(layout);
+        self.call("the source's database modes", &[b"CAROUSEL", b"DATABASE", b"PAUSE"]).await?;
         self.commit().await?;
         self.follow_layout().await
     }

@@ -61,6 +61,7 @@ impl Control {
             }
             ControlRequest::CancelModeChange => json(Box::pin(self.cancel_mode_change()).await?),
             ControlRequest::FollowModes(layout) => json(Box::pin(self.follow_source_modes(*layout)).await?),
+            ControlRequest::PauseStandby => json(Box::pin(self.pause_standby()).await?),
             ControlRequest::Indexes(change) => Box::pin(self.change_indexes(change)).await,
             ControlRequest::FeedSources => json(self.feed_sources()?),
             ControlRequest::Cut(reached) => json(Box::pin(self.cut(reached, false)).await?),

@@ -137,6 +137,8 @@ pub enum ControlRequest {
     CancelModeChange,
     /// `CAROUSEL DATABASE FOLLOW json`, with the `homes` and the `change` of a cut of a standby's source
     FollowModes(Box<FollowedLayout>),
+    /// `CAROUSEL DATABASE PAUSE`
+    PauseStandby,
     /// `CAROUSEL CREATE STANDALONE`, followed by the arguments of [`Self::Create`]
     CreateStandalone(Vec<String>, QuorumOptions),
     /// `CAROUSEL FEED`
@@ -406,6 +408,7 @@ fn parse_databases(words: &[String]) -> Result<Option<ControlRequest>, String> {
     match words {
         [word] if word.eq_ignore_ascii_case("CHANGE") => return Ok(Some(ControlRequest::ModeChange)),
         [word] if word.eq_ignore_ascii_case("CANCEL") => return Ok(Some(ControlRequest::CancelModeChange)),
+        [word] if word.eq_ignore_ascii_case("PAUSE") => return Ok(Some(ControlRequest::PauseStandby)),
         [word, json] if word.eq_ignore_ascii_case("FOLLOW") => {
             let layout =
                 serde_json::from_str(json).map_err(|error| format!("ERR that is no layout: {error}"))?;

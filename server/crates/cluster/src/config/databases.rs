@@ -85,7 +85,8 @@ impl DatabaseModes {
 
     /// Whether connections hold back all requests in a database, for the switch of a piece.
     pub fn is_paused(&self, number: u16) -> bool {
-        self.change.as_ref().is_some_and(ModeChange::is_paused) && self.split_of(number).is_some()
+        let change = self.change.as_ref().filter(|change| change.is_paused());
+        change.is_some_and(|change| change.is_followed || self.split_of(number).is_some())
     }
 
     /// Whether every database is sharded and open.

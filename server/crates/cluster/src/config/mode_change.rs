@@ -110,6 +110,11 @@ pub enum ChangeEntry {
         /// The source's running change.
         change: Option<ChangeLayout>,
     },
+    /// Pauses all databases of a standby until the next `Follow`, because its keys are about to leave the present layout.
+    PauseStandby {
+        /// As in [`Transition::Pause`].
+        limit_ms: u32,
+    },
 }
 
 /// A step from one stage to another.
@@ -268,6 +273,7 @@ impl ClusterState {
                 self.databases.closed_at = version;
             }
             (ChangeEntry::Follow { homes, change }, _) => self.follow_layout(homes, change.as_ref())?,
+            (&ChangeEntry::PauseStandby { limit_ms }, _) => self.pause_standby(limit_ms)?,
             (_, None) => return Err(NO_CHANGE.into()),
             (ChangeEntry::Advance(stage_at, _), Some(change)) if *stage_at != change.stage_at => {
                 return Err(OVERTAKEN.into());
@@ -329,6 +335,15 @@ impl ClusterState {
             Transition::Settle if has_reached_goal => self.databases.change = None,
             _ => {}
         }
+        Ok(())
+    }
+
+    /// The layout stays as it is. Without a running change, the pause belongs to one that moves no database.
+    fn pause_standby(&mut self, limit_ms: u32) -> Result<(), String> {
+        let DatabaseModes { homes, change, .. } = self.databases.clone();
+        self.follow_layout(&homes, Some(&change.map(|change| change.layout).unwrap_or_default()))?;
+        let change = self.databases.change.as_mut().expect("it follows a layout");
+        (change.stage, change.pause_ms) = (ChangeStage::Draining, limit_ms);
         Ok(())
     }
 

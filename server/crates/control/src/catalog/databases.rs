@@ -84,7 +84,6 @@ pub(crate) fn change_note(state: &ClusterState) -> Option<String> {
     }
     if let Some(change) = &modes.change {
         let status = change.status();
-        let numbers: Vec<_> = status.databases.iter().take(16).map(u16::to_string).collect();
         let progress = match (&status.obstacle, change.is_followed) {
             (_, true) => "This standby follows its source in that.".into(),
             (Some(why), _) => format!("{} % are done, and the change waits: {why}.", status.percent()),
@@ -94,16 +93,19 @@ pub(crate) fn change_note(state: &ClusterState) -> Option<String> {
         return Some(format!(
             "Databases are changing their mode {cancelled}to {} ({}), and serve meanwhile. {progress}",
             status.mode,
-            numbers.join(", ")
+            first_numbers(&status.databases)
         ));
     }
-    let numbers: Vec<_> = modes.closed.iter().take(16).map(u16::to_string).collect();
-    (!numbers.is_empty()).then(|| {
+    (!modes.closed.is_empty()).then(|| {
         format!(
             "Databases are changing their mode ({}). Their writes wait, and keys may count twice.",
-            numbers.join(", ")
+            first_numbers(&modes.closed)
         )
     })
+}
+
+fn first_numbers<'a>(numbers: impl IntoIterator<Item = &'a u16>) -> String {
+    numbers.into_iter().take(16).map(u16::to_string).collect::<Vec<_>>().join(", ")
 }
 
 impl Control {

@@ -67,8 +67,9 @@ impl<'a> Driver<'a> {
     async fn work(&self) -> Infallible {
         let mut measured = None;
         let mut pause = RETRY_PAUSE;
+        let states = self.sender.control.group.state();
         loop {
-            let state = self.sender.control.group.state().borrow().clone();
+            let state = states.borrow().clone();
             let Some(change) = &state.databases.change else { return std::future::pending().await };
             let Err(why) = Box::pin(self.take_next_step(&state, change, &mut measured)).await else {
                 pause = RETRY_PAUSE;
@@ -76,22 +77,16 @@ impl<'a> Driver<'a> {
             };
             self.note_failure(&why);
             measured.take_if(|(_, at)| at.elapsed() >= MEASURE_INTERVAL);
-            // A pause of the databases must end at once.
-            if !self
-                .sender
-                .control
-                .group
-                .state()
-                .borrow()
-                .databases
-                .change
-                .as_ref()
-                .is_some_and(ModeChange::is_copying)
-            {
-                sleep(pause).await;
-                pause = RETRY_PAUSE_MAX.min(2 * pause);
-            } else if change.is_copying() {
-                sleep(RETRY_PAUSE).await;
+            let is_copying = states.borrow().databases.change.as_ref().is_some_and(ModeChange::is_copying);
+            match (change.is_copying(), is_copying) {
+                // The attempt has failed. It may have paused the databases, so it is abandoned at once.
+                (false, true) => {}
+                // Abandoning it has failed.
+                (true, true) => sleep(RETRY_PAUSE).await,
+                (_, false) => {
+                    sleep(pause).await;
+                    pause = RETRY_PAUSE_MAX.min(2 * pause);
+                }
             }
         }
     }

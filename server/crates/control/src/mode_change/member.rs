@@ -7,7 +7,7 @@ use carousel_cluster::config::ClusterState;
 use carousel_cluster::pieces::Room;
 use carousel_commands::Scope;
 use carousel_node::metrics::process::free_disk_bytes;
-use carousel_node::{NodeView, ShardSender, ToShard};
+use carousel_node::{NodeView, ShardSender, ToShard, clock};
 use carousel_protocol::NodeId;
 use carousel_shard::mode_change::Facts;
 use futures::channel::oneshot;
@@ -27,6 +27,8 @@ pub(crate) const SYNC_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(1);
 /// How long a drain waits for the clients of other databases, which may just have selected those.
 const BYSTANDERS_PATIENCE: Duration = Duration::from_millis(50);
+/// A drain does not wait for a client that has unread replies and has been idle for this long.
+const STUCK_CLIENT_MS: u64 = 2000;
 /// A cache that may evict for a piece gives up this part of its memory. The piece takes half of that.
 const EVICTABLE_PART: u64 = 12;
 /// With fewer requests a second, a change does not pause for a node's clients.
@@ -214,12 +216,13 @@ pub(crate) async fn drain(view: &NodeView, shards: &[ShardSender]) {
     // A thread answers between two batches, and its next batch sees that map.
     join_all(shards.iter().map(|shard| shard.ask(|_| ()))).await;
     let state = view.map().state.clone();
-    let is_changing =
-        |number| state.databases.closed.contains(&number) || state.databases.split_of(number).is_some();
+    let is_changing = |number| state.databases.closed.contains(&number) || state.databases.is_paused(number);
     let began = Instant::now();
     for client in view.clients().all() {
+        let is_stuck = || client.output_bytes() > 0 && client.idle_ms(clock::now()) >= STUCK_CLIENT_MS;
         let matters = || {
             view.clients().get(client.id).is_some()
+                && !is_stuck()
                 && (is_changing(client.database_number()) || began.elapsed() < BYSTANDERS_PATIENCE)
         };
         for requests in [&client.awaited, &client.relayed] {

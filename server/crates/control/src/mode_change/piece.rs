@@ -123,6 +123,7 @@ impl<'a> Attempt<'a> {
             let has_old_requests =
                 ask_all(control, Task::Drain(patience)).await?.any(|one| one.has_old_requests);
             if has_old_requests && limit_ms < IMPATIENT_MS {
+                tracing::debug!("requests have outlasted a pause of {limit_ms} ms");
                 return Ok(None);
             }
             advance(control, stage_at, Transition::Freeze).await.map(Some)

@@ -22,6 +22,10 @@ use crate::run::Control;
 
 /// A request fails when its change has made no progress for so many seconds. The change goes on.
 const STALL_SECONDS: u64 = 60;
+/// A standby serves again after this time if it gets no new layout.
+const STANDBY_PAUSE_MS: u32 = 3000;
+/// How long that pause waits for the reads that have begun before it.
+const STANDBY_DRAIN: Duration = Duration::from_millis(250);
 
 impl Control {
     /// Checks that a change can begin, and that all its pieces will fit.
@@ -128,19 +132,29 @@ impl Control {
         &self,
         FollowedLayout { homes, change }: FollowedLayout,
     ) -> Result<()> {
-        self.cluster()?.require(Feature::OnlineModeChange)?;
         let mut splits = change.iter().flat_map(|layout| layout.databases.values());
         if splits.any(|split| split.frontier.max(split.other_frontier) > SlotId::COUNT) {
             return Err(RequestError::Refused(
                 "that is no layout: a frontier is beyond the last slot".into(),
             ));
         }
+        self.enter_as_standby(ChangeEntry::Follow { homes, change }, Task::Confirm).await
+    }
+
+    /// Holds back a standby's requests until it gets its next layout. They would miss the keys that move meanwhile.
+    pub(crate) async fn pause_standby(&self) -> Result<()> {
+        let entry = ChangeEntry::PauseStandby { limit_ms: STANDBY_PAUSE_MS };
+        self.enter_as_standby(entry, Task::Drain(STANDBY_DRAIN)).await
+    }
+
+    /// Commits an entry that only a standby takes. The caller changes keys next, so the members must have done `task` by then.
+    async fn enter_as_standby(&self, entry: ChangeEntry, task: Task) -> Result<()> {
+        self.cluster()?.require(Feature::OnlineModeChange)?;
         if !ask_those_up(self, Task::Survey([].into())).await?.0.facts().is_standby {
             return Err(DatabaseError::NoStandby.into());
         }
-        enter(self, ChangeEntry::Follow { homes, change }).await?;
-        // The next changes may delete the keys of the old layout.
-        ask_those_up(self, Task::Confirm).await.map(drop)
+        enter(self, entry).await?;
+        ask_those_up(self, task).await.map(drop)
     }
 
     async fn await_modes(&self, id: u64, wanted: &WantedModes) -> Result<()> {

@@ -112,3 +112,18 @@ fn a_standby_follows_layouts_and_carries_the_change_on_by_itself() {
     move_to(&mut standby, 0);
     assert!(route(&standby).home().is_some() && !standby.databases.is_changing());
 }
+
+#[test]
+fn a_standby_that_is_promoted_during_its_pause_keeps_its_layout() {
+    let mut standby = cluster_of_three(2);
+    apply(&mut standby, &ConfigCommand::RaisePeerVersion(PEER_VERSION));
+    let homes = BTreeMap::from([(1, SlotId::new(7).unwrap())]);
+    assert!(enter(&mut standby, ChangeEntry::Follow { homes, change: None }));
+    let before = route(&standby);
+    assert!(enter(&mut standby, ChangeEntry::PauseStandby { limit_ms: 1 }));
+    assert!(standby.databases.is_paused(1) && route(&standby) == before);
+    for transition in [Transition::Reopen, Transition::Abandon, Transition::Settle] {
+        assert!(advance(&mut standby, transition) && !standby.databases.is_paused(1));
+    }
+    assert!(route(&standby) == before && !standby.databases.is_changing());
+}

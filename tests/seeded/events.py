@@ -13,7 +13,7 @@ from clients import Task
 from cluster import ask
 from deployment import Deployment, Node, tell
 from scene import Scene
-from scheduler import CONTROLS, CUT, MS, SECOND
+from scheduler import CONTROLS, CUT, MS, SECOND, elapsed_s
 from slots import slot_of
 
 
@@ -218,10 +218,11 @@ async def change_mode(scene: Scene) -> None:
     if scene.dice.random() < 0.2:
         await asyncio.wait([change], timeout=scene.dice.uniform(0, 1))
         await deployment.admin("database", "cancel")
-    # Each piece should meet requests.
+    # Each piece should meet requests. The pieces of a slow change are slow too.
+    began_s = elapsed_s()
     while not change.done():
         scene.burst(0.02)
-        await asyncio.wait([change], timeout=0.15)
+        await asyncio.wait([change], timeout=0.15 + (elapsed_s() - began_s) / 10)
     await change
 
 

@@ -44,7 +44,8 @@ pub struct Copier {
     is_hurried: bool,
     reads: u64,
     writes: u64,
-    collected: BTreeMap<SlotId, BTreeMap<Database, Vec<u8>>>,
+    /// By target slot, the effects of its next records.
+    collected: BTreeMap<SlotId, VecDeque<(Database, Blob)>>,
     /// The slots of `collected`, the one that has waited longest first.
     unwritten: VecDeque<SlotId>,
     collected_bytes: usize,
@@ -147,15 +148,27 @@ impl Copier {
 
     fn take_writes(&mut self) -> Round {
         self.writes += 1;
-        let bytes_max = if self.is_hurried() { HURRIED_ROUND_BYTES } else { ROUND_BYTES };
+        // The copies from all shards meet in a home, whose clients wait for each step.
+        let (bytes_max, step_bytes_max) = if self.is_hurried() {
+            (HURRIED_ROUND_BYTES, HURRIED_ROUND_BYTES)
+        } else {
+            (ROUND_BYTES, RECORD_BYTES)
+        };
         let mut round = Vec::new();
         let mut bytes = 0;
-        while bytes < bytes_max
-            && let Some(slot) = self.unwritten.pop_front()
-        {
-            let collected = self.collected.remove(&slot).expect("an unwritten slot has copies");
-            bytes += collected.values().map(Vec::len).sum::<usize>();
-            let copies = collected.into_iter().map(|(database, effects)| (database, Blob(effects))).collect();
+        for _ in 0..self.unwritten.len() {
+            let Some(slot) = self.unwritten.pop_front_if(|_| bytes < bytes_max) else { break };
+            let records = self.collected.get_mut(&slot).expect("an unwritten slot has copies");
+            let (mut copies, step_end) = (Vec::new(), bytes + step_bytes_max);
+            while let Some((database, effects)) = records.pop_front_if(|_| bytes < step_end) {
+                bytes += effects.len();
+                copies.push((database, effects));
+            }
+            if records.is_empty() {
+                self.collected.remove(&slot);
+            } else {
+                self.unwritten.push_back(slot);
+            }
             round.push((slot, Step { task: Task::Write { number: self.writes, copies }, ..self.step }));
         }
         self.collected_bytes -= bytes;
@@ -164,14 +177,21 @@ impl Copier {
     }
 
     fn collect(&mut self, target: SlotId, database: Database, effects: &[u8]) {
-        let of_slot = self.collected.entry(target).or_insert_with(|| {
+        let records = self.collected.entry(target).or_insert_with(|| {
             self.unwritten.push_back(target);
-            BTreeMap::new()
+            VecDeque::new()
         });
-        let collected = of_slot.entry(database).or_default();
-        self.collected_bytes -= collected.len();
-        append_payload(collected, effects);
-        self.collected_bytes += collected.len();
+        match records.iter_mut().rfind(|(other, _)| *other == database) {
+            Some((_, Blob(last))) if last.len() < RECORD_BYTES => {
+                self.collected_bytes -= last.len();
+                append_payload(last, effects);
+                self.collected_bytes += last.len();
+            }
+            _ => {
+                self.collected_bytes += effects.len();
+                records.push_back((database, Blob(effects.to_vec())));
+            }
+        }
     }
 
     /// The keys that leave a home become strays there. Their number is that of their copies.

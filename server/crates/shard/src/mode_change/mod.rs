@@ -44,7 +44,7 @@ pub(crate) enum Task {
     Measure { database: Database, tags_of: Option<SlotId>, from: Cursor },
     /// Reads from all sources on the slot's shard. The reads of an attempt count from 1, and the first names the `slots`.
     Read { number: u64, slots: Vec<SlotId>, reading: Reading },
-    /// Applies what was read, as one record per database. The numbers of a slot's writes ascend.
+    /// Applies what was read, as one record per item. The numbers of a slot's writes ascend.
     Write { number: u64, copies: Vec<(Database, Blob)> },
     /// Deletes strays.
     Sweep { from: Cursor },

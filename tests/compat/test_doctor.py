@@ -60,6 +60,20 @@ def test_one_zone_is_a_problem_and_a_hung_node_is_named():
         assert ("unreachable", [hung.address]) in doctor(first)
 
 
+def test_an_unsharded_database_that_no_port_serves_is_named_and_not_advised(tmp_path, stop_servers):
+    source = harness.Cluster(tmp_path).create(1, "--standalone").nodes[0]
+    target = harness.Cluster(tmp_path).create(1).nodes[0]
+    assert ask(source.port, "SET", "key", 1) == "OK"
+    harness.admin(source, "backup", tmp_path / "backup")
+    restored = harness.try_admin(target, "restore", tmp_path / "backup")
+    assert "mode standalone" in restored.stdout + restored.stderr
+    assert "database unshard" not in restored.stdout + restored.stderr
+    harness.admin(target, "database", "unshard", 0)
+    assert "note: No port serves the unsharded databases (0)" in harness.admin(target, "doctor")
+    harness.admin(target, "mode", "standalone")
+    assert "No port serves" not in harness.admin(target, "doctor")
+
+
 def test_a_forgotten_rebalance_is_a_problem():
     with in_zones("a") as cluster:
         cluster.add(settings=["--zone", "b", "--maxmemory", "64mb"])

@@ -71,6 +71,17 @@ def test_drifting_sizes_keep_the_promise_also_while_loading():
         eventually("it settles", lambda: resident_bytes(node) < 60 * MIB)
 
 
+@pytest.mark.parametrize("policy", ["noeviction", "volatile-lru", "allkeys-lru"])
+def test_status_says_when_writes_get_oom(policy):
+    with limited(3, 16, policy) as nodes:
+        first = healing.form(nodes)[0]
+        is_refused = bool(fill(first, "k", 4_500, 4_000))
+        assert is_refused == (policy != "allkeys-lru")
+        eventually("it agrees", lambda: ("get OOM" in harness.admin(first, "status")) == is_refused)
+        assert not send(first, [["FLUSHALL"]], 0)
+        eventually("the note is gone", lambda: "get OOM" not in harness.admin(first, "status"))
+
+
 def test_large_writes_wait_for_the_eviction_of_small_keys():
     with limited(1, 16, "allkeys-lru") as (node,):
         assert not fill(node.start(), "small", 100_000, 100)

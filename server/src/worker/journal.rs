@@ -635,6 +635,7 @@ mod tests {
         storage.change_faults(|faults| faults.hold_syncs = false);
         while journal.synced(synced.recv().unwrap()) != Some(turn) {}
         assert!(!journal.append(&[record(1)], turn + 1, false).unwrap(), "it has caught up");
+        assert!(journal.log.progress().delayed_syncs() > 0);
     }
 
     #[test]

@@ -106,7 +106,9 @@ impl DumpFile {
             copied.and_then(|copied| check_end(reader).map(|()| copied)).context(name)
         });
         let state = || {
-            (progress.fraction(), format!("{} written", human::plural(destination.tally().written, "key")))
+            let tally = destination.tally();
+            let fraction = progress.fraction().map(|read| tally.fraction_written(read));
+            (fraction, format!("{} written", human::plural(tally.written, "key")))
         };
         let copied = view.during(load, state).await?;
         import.indexes.found_in_dump(copied.search_indexes);

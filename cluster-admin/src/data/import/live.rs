@@ -366,8 +366,9 @@ impl Supervisor {
                 Phase::Copying => status.progress.fraction().unwrap_or(0.0),
                 Phase::Following | Phase::Done => 1.0,
             });
-            let written = human::plural(import.destination.tally().written, "key");
-            return (Some(done.sum::<f64>() / self.members.len() as f64), format!("{written} written"));
+            let tally = import.destination.tally();
+            let fraction = tally.fraction_written(done.sum::<f64>() / self.members.len() as f64);
+            return (Some(fraction), format!("{} written", human::plural(tally.written, "key")));
         }
         let bytes = human::bytes(statuses().map(|status| status.lag_bytes.get()).sum());
         let time =

@@ -75,7 +75,12 @@ impl Destination {
             let result = match job {
                 _ if has_failed.load(Ordering::Relaxed) => return Ok(()),
                 None => return Ok(()),
-                Some(Job::Keys(batch, _permit)) => pipeline.load(batch).await,
+                Some(Job::Keys(batch, _permit)) => {
+                    let keys = batch.len() as u64;
+                    let loaded = pipeline.load(batch).await;
+                    self.counts().in_flight -= keys;
+                    loaded
+                }
                 Some(Job::Library(source)) => {
                     let loaded = self.load_library(&source).await;
                     loaded.map(|is_loaded| self.counts().libraries += u64::from(is_loaded))
@@ -128,6 +133,7 @@ impl Sink {
         if self.batch.is_empty() {
             return Ok(());
         }
+        self.destination.counts().in_flight += self.batch.len() as u64;
         let bytes = self.batch.byte_count().min(IN_FLIGHT_BYTES_MAX) as u32;
         let permit = futures::executor::block_on(self.budget.clone().acquire_many_owned(bytes))?;
         let batch = std::mem::replace(&mut self.batch, Batch::with_room());

@@ -31,6 +31,20 @@ pub struct Tally {
     /// The first of the refused keys.
     #[serde(rename = "refused")]
     pub refusals: Vec<Refusal>,
+    /// Keys that have been read, and wait for the target's answer.
+    #[serde(skip)]
+    pub(super) in_flight: u64,
+}
+
+impl Tally {
+    /// How far a load is, if it has read this fraction of its source. Reading runs ahead of writing.
+    pub fn fraction_written(&self, fraction_read: f64) -> f64 {
+        let answered = self.written + self.expired + self.refused;
+        match self.in_flight {
+            0 => fraction_read,
+            in_flight => fraction_read * answered as f64 / (answered + in_flight) as f64,
+        }
+    }
 }
 
 /// A key and what is wrong with it.
@@ -88,5 +102,17 @@ impl Tally {
             (_, 1) => format!("{keys} and 1 function library were already written to the target"),
             (_, count) => format!("{keys} and {count} function libraries were already written to the target"),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keys_that_are_only_read_are_no_progress() {
+        let fraction =
+            |written, in_flight| Tally { written, in_flight, ..Tally::default() }.fraction_written(1.0);
+        assert_eq!([fraction(0, 40), fraction(10, 30), fraction(40, 0)], [0.0, 0.25, 1.0]);
     }
 }

@@ -8,6 +8,7 @@ use carousel_protocol::admin::Databases;
 
 use crate::connect::ask::Target;
 use crate::data::loader::Destination;
+use crate::manage::config::pairs_of;
 
 /// Stores the settings, or sets them on a lone node. Returns notes.
 pub(super) async fn restore_settings(
@@ -108,13 +109,21 @@ pub(super) async fn lost_modes(destination: &Destination, unsharded: Vec<u16>) -
     }
     let reply = destination.call(&[b"CAROUSEL", b"DATABASE"]).await?;
     let all = reply.as_bytes().and_then(|json| serde_json::from_slice::<Databases>(json).ok());
-    let Databases { databases, notes, .. } = all.unwrap_or_default();
+    let Databases { databases, notes, is_standalone, .. } = all.unwrap_or_default();
+    let is_served = is_standalone || has_proxy_port(destination).await?;
     let lost = databases.into_iter().filter(|one| one.slot.is_none() && unsharded.contains(&one.number));
     let note = |number| {
-        format!(
-            "database {number} is unsharded in the backup, and was loaded as a sharded one. To keep its mode, run \
-             `cluster-admin database unshard {number}`"
-        )
+        let cure = match is_served {
+            true => format!("To keep its mode, run `cluster-admin database unshard {number}`"),
+            false => "To serve it as one server does, run `cluster-admin mode standalone`".to_owned(),
+        };
+        format!("database {number} is unsharded in the backup, and was loaded as a sharded one. {cure}")
     };
     Ok(lost.map(|one| note(one.number)).chain(notes).collect())
+}
+
+/// False also if the user may not read the settings.
+async fn has_proxy_port(destination: &Destination) -> Result<bool> {
+    let reply = destination.call(&[b"CONFIG", b"GET", b"proxy-port", b"proxy-tls-port"]).await?;
+    Ok(pairs_of(reply).iter().any(|(_, port)| port != "0"))
 }

@@ -2,8 +2,8 @@
 //!
 //! [`observe`] reads each node once. The checks are pure functions of what it has read.
 
+mod databases;
 mod differences;
-mod growth;
 mod observe;
 mod report;
 mod resources;
@@ -73,10 +73,8 @@ pub async fn run(target: &Target, args: &DoctorArgs) -> Result<Verdict> {
         let map: ReplicaMap = target.carousel(&["SLOTS"], TIMEOUT).await?;
         zones::check(&nodes, &map, status.write_quorum.into(), &mut report);
         // The user may lack the right to list them.
-        if let Ok(listed) = crate::manage::database::list(target).await
-            && listed.mode_change.is_none()
-        {
-            growth::check(&nodes, &listed.databases, &mut report);
+        if let Ok(listed) = crate::manage::database::list(target).await {
+            databases::check(&nodes, &listed, &mut report);
         }
     }
     let format = Format::of(args.json);

@@ -372,8 +372,8 @@ fn persistence(text: &mut Text, facts: &Facts<'_>) {
             ("aof_pending_rewrite", "0"),
             ("aof_buffer_length", "0"),
             ("aof_pending_bio_fsync", "0"),
-            ("aof_delayed_fsync", "0"),
         ]);
+        text.line("aof_delayed_fsync", node.delayed_syncs());
         text.line("carousel_log_kept_bytes", totals.log_kept_bytes);
     }
     if let Some(free) = process::free_disk_bytes(&node.settings().dir) {

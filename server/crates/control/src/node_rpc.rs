@@ -94,6 +94,8 @@ pub enum NodeRequest {
     Subscriptions(carousel_node::clients::pubsub::Update),
     /// Do your part of a `CONFIG` command for all nodes.
     Scope(crate::catalog::scope::Question),
+    /// Are writes refused because your memory is full?
+    OutOfMemory,
 }
 
 /// The answer.
@@ -145,6 +147,8 @@ pub enum NodeReply {
     ModeChange(Option<crate::mode_change::member::Answer>),
     /// To [`NodeRequest::Scope`]: yes, or an error reply.
     Scope(Result<(), String>),
+    /// To [`NodeRequest::OutOfMemory`].
+    OutOfMemory(bool),
 }
 
 /// The sum of [`carousel_shard::view::Stats::slots_safe_without`] over a node's shards.
@@ -225,6 +229,9 @@ pub(super) fn node_handler(
                 }
                 Ok(NodeRequest::Scope(question)) => {
                     NodeReply::Scope(crate::catalog::scope::answer(view, question).await)
+                }
+                Ok(NodeRequest::OutOfMemory) => {
+                    NodeReply::OutOfMemory(crate::report::memory::is_exhausted_here(view, shards).await)
                 }
                 Ok(NodeRequest::LastLogEnds) => NodeReply::LastLogEnds(witness.last_of(from)),
                 Ok(NodeRequest::SealWithGap(epoch, slots)) => {

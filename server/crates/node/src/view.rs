@@ -259,6 +259,11 @@ impl NodeView {
         self.open_logs().map(|(_, log)| log.syncing_for()).max().unwrap_or_default()
     }
 
+    /// How many syncs have been so late that writes had to wait for them, since the logs were opened.
+    pub fn delayed_syncs(&self) -> u64 {
+        self.open_logs().map(|(_, log)| log.delayed_syncs()).sum()
+    }
+
     /// Whether a shard's log has failed for good.
     pub fn has_failed_log(&self) -> bool {
         self.shards.iter().any(|shard| shard.log_lost.get() > 0)

@@ -72,6 +72,7 @@ pub struct Progress {
     synced_at_ms: AtomicU64,
     /// When the running sync began, or [`NOTHING`].
     syncing_since_ms: AtomicU64,
+    delayed_syncs: AtomicU64,
     clock: Instant,
     stop: AtomicBool,
     /// The thread waits without a time limit and wants to hear of a write.
@@ -92,6 +93,7 @@ impl Progress {
             unsynced_since_ms: AtomicU64::new(NOTHING),
             synced_at_ms: AtomicU64::new(0),
             syncing_since_ms: AtomicU64::new(NOTHING),
+            delayed_syncs: AtomicU64::new(0),
             clock: Instant::now(),
             stop: AtomicBool::new(false),
             idle: AtomicBool::new(false),
@@ -121,6 +123,11 @@ impl Progress {
     /// For how long the running sync has waited for the disk.
     pub fn syncing_for(&self) -> Duration {
         Duration::from_millis(self.now_ms().saturating_sub(self.syncing_since_ms.load(Ordering::Relaxed)))
+    }
+
+    /// How many syncs under `everysec` have ended only after the log [was behind](Self::is_behind).
+    pub fn delayed_syncs(&self) -> u64 {
+        self.delayed_syncs.load(Ordering::Relaxed)
     }
 
     /// Whether a sync has failed.
@@ -317,6 +324,8 @@ impl<S: Storage> Unsynced<S> {
         files.retain(|dirty| dirty.number >= last);
         files.iter_mut().filter(|dirty| dirty.number == last).for_each(|dirty| dirty.is_new = false);
         drop(files);
+        let is_delayed = self.progress.policy() == SyncPolicy::EverySecond && self.progress.is_behind();
+        self.progress.delayed_syncs.fetch_add(is_delayed.into(), Ordering::Relaxed);
         self.progress.synced_at_ms.store(began_ms, Ordering::SeqCst);
         self.progress.synced.fetch_max(target.0, Ordering::SeqCst);
         Ok(target)

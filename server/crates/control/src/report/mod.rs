@@ -4,6 +4,7 @@ pub(crate) mod activity;
 pub(crate) mod catch_up;
 pub(crate) mod databases;
 pub(crate) mod inspect;
+pub(crate) mod memory;
 pub mod service_manager;
 pub(crate) mod status;
 pub(crate) mod usage;

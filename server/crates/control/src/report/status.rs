@@ -78,6 +78,7 @@ impl Control {
     async fn report(&self) -> (StatusReport, Vec<NodeId>) {
         let state = self.group.state().borrow().clone();
         let (stats, upgrade) = tokio::join!(self.stats(&state), self.upgrade_note(&state));
+        let out_of_memory = self.out_of_memory_note(&state, &stats).await;
         let unreachable = self.group.unreachable().borrow().clone();
         let starting: BTreeSet<_> =
             stats.iter().filter(|(_, stats)| !stats.has_begun).map(|(id, _)| *id).collect();
@@ -104,6 +105,7 @@ impl Control {
             notes: [
                 notes(&state),
                 self.warnings(&state, &stats),
+                Vec::from_iter(out_of_memory),
                 crate::catalog::databases::memory_warnings(&state, &stats),
                 Vec::from_iter(crate::catalog::databases::change_note(&state)),
                 Vec::from_iter(upgrade),

@@ -1,0 +1,57 @@
+//! Whether clients can reach the unsharded databases, and whether one is outgrowing its nodes.
+
+use carousel_protocol::admin::{DatabaseStatus, Databases};
+
+use super::observe::Node;
+use super::report::Report;
+use crate::human::bytes;
+
+/// Sharding needs free memory for its pieces, and more nodes take time to get.
+const SHARD_PERCENT: u64 = 60;
+
+pub fn check(nodes: &[Node], listed: &Databases, report: &mut Report) {
+    if !listed.is_standalone {
+        check_ports(nodes, &listed.databases, report);
+    }
+    if listed.mode_change.is_none() {
+        check_growth(nodes, &listed.databases, report);
+    }
+}
+
+/// In a sharded cluster, only proxy ports serve an unsharded database.
+fn check_ports(nodes: &[Node], databases: &[DatabaseStatus], report: &mut Report) {
+    let has_proxy_port = |node: &Node| {
+        ["proxy-port", "proxy-tls-port"].iter().any(|name| !matches!(node.setting(name), "" | "0"))
+    };
+    let unsharded: Vec<_> =
+        databases.iter().filter(|one| one.slot.is_some()).map(|one| one.number.to_string()).collect();
+    if !unsharded.is_empty() && !nodes.is_empty() && !nodes.iter().any(has_proxy_port) {
+        report.notes.push(format!(
+            "No port serves the unsharded databases ({}), because the cluster is not standalone and no node has a proxy port. Run \
+             'cluster-admin mode standalone', set proxy-port, or shard them with 'cluster-admin database shard'.",
+            unsharded.join(", ")
+        ));
+    }
+}
+
+/// Adds a note for each unsharded database that takes most of its primary's memory.
+fn check_growth(nodes: &[Node], databases: &[DatabaseStatus], report: &mut Report) {
+    for database in databases {
+        let Some(node) = nodes.iter().find(|node| Some(&node.address) == database.primary.as_ref()) else {
+            continue;
+        };
+        let limit = [node.number("maxmemory_for_data"), node.number("total_system_memory")];
+        let Some(limit) = limit.into_iter().flatten().find(|limit| *limit > 0) else { continue };
+        let percent = 100 * database.bytes / limit;
+        // A cache is meant to be full.
+        if percent >= SHARD_PERCENT && !node.setting("maxmemory-policy").starts_with("allkeys") {
+            let number = database.number;
+            report.notes.push(format!(
+                "Database {number} is unsharded, and takes {percent} % of the {} that {} has for data. If it keeps growing, it is time \
+                 to add nodes and run 'cluster-admin database shard {number}'.",
+                bytes(limit),
+                node.address
+            ));
+        }
+    }
+}

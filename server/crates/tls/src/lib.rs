@@ -1,7 +1,7 @@
 //! TLS for clients and between nodes, with OpenSSL.
 //!
 //! A handshake runs on tokio and ends in a [`Socket`], which carries the session to the shard that serves the
-//! connection. See `docs/decisions/0037-tls-is-a-branch-in-the-stream.md`.
+//! connection. See `docs/decisions/0053-tls-uses-openssl.md`.
 //!
 //! | job | modules |
 //! |---|---|

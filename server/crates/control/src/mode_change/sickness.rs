@@ -1,4 +1,4 @@
-//! Notices a member that a change of mode must not wait for. It may still answer pings: see decision 68.
+//! Notices a member that a change of mode must not wait for. It may still answer pings: see decision 60.
 
 use std::time::Duration;
 

@@ -26,8 +26,8 @@ def run_in(directory, *argv):
 def assert_lock_runs(language, pages, node, directory, *interpreter):
     """All the pages begin with the same program in that language."""
     (program,) = {re.search(rf"```{language}\n(.*?)```", (ROOT / page).read_text(), re.DOTALL)[1] for page in pages}
-    assert "7200" in program
-    run_in(directory, *interpreter, program.replace("7200", str(node.port)))
+    assert "7000" in program
+    run_in(directory, *interpreter, program.replace("7000", str(node.port)))
     assert harness.call(node.port, "GETDEL", "report:state") == b"$4\r\ndone\r\n"
 
 

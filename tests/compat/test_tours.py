@@ -99,6 +99,9 @@ class Reader:
         # With the default lease, a stall of the machine causes a failover.
         self.follow(Step("cluster-admin --node 127.0.0.1:7000 config set failover-timeout 3000", []))
 
+    def await_load(self):
+        assert self.load.wait(timeout=120) == 0, self.printed("load")
+
     def restart_node(self):
         hint = re.compile("start it again with: (.*)")
         found = harness.eventually("the playground names the command", lambda: hint.search(self.printed("playground")))
@@ -106,12 +109,12 @@ class Reader:
 
     def follow(self, step):
         command, shown = self.localise(step.command), [self.localise(line) for line in step.shown]
-        if command.endswith(" playground"):
+        if command.endswith(" playground --standalone"):
             self.start_playground(command, shown)
         elif "--duration" in command:
             self.load = self.spawn(command, "load")
         elif command.startswith("kill -9 "):
-            assert self.load.wait(timeout=120) == 0, self.printed("load")
+            self.await_load()
             os.kill(int(self.pids[command.split()[-1]]), signal.SIGKILL)
         elif " cli " in command:
             # Without a terminal, `cli` prints bare values.
@@ -150,6 +153,7 @@ def test_the_readme(reader):
     assert steps
     for step in [Step(start, []), *steps]:
         reader.follow(step)
+    reader.await_load()
     assert reader.localise(re.search(r"<(http://.*?)>", page)[1]) in reader.printed("playground")
 
 

@@ -194,6 +194,10 @@ impl Shard {
     /// may then be the key itself.
     fn admit_gather_by_modes(&self, slot: SlotId, gather: &Gather) -> Result<(), Refusal> {
         gather.reads.iter().try_for_each(|read| self.admit_database(read.database, false))?;
+        // A watch fails by itself.
+        let mut conditions =
+            gather.checks.iter().filter(|(_, check)| !matches!(check.test, Test::Unchanged(..)));
+        conditions.try_for_each(|(_, check)| self.admit_database(check.database, false))?;
         let (modes, hasher) = (&self.tables.modes, self.tables.hasher());
         let has_stray = |database: &&Database| {
             gather.copied.iter().any(|key| {

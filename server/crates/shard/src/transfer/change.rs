@@ -9,6 +9,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
+use carousel_cluster::config::{ChangeStage, ModeChange};
 use carousel_cluster::planted::{Bug, is_planted};
 use carousel_protocol::{Incarnation, NodeId, SlotId};
 
@@ -51,6 +52,11 @@ pub(crate) enum Close {
     Now,
 }
 
+/// Each failback would end the copy of a piece. A change that waits between two pieces may do so for hours.
+fn holds_failbacks(change: &ModeChange) -> bool {
+    !change.is_followed && (change.stage != ChangeStage::Idle || change.progress.obstacle.is_none())
+}
+
 impl SetChanges {
     pub(crate) fn waiting(&self) -> usize {
         self.waiting.len()
@@ -70,13 +76,17 @@ impl SetChanges {
         let index = cx.slots.index(slot);
         let lead = cx.slots[index].lead_mut().expect("leads");
         lead.change = Change::Queued { target };
-        // An operator's request does not wait behind failbacks.
+        self.enqueue(slot, lead);
+        cx.turn.more = true;
+    }
+
+    /// An operator's request does not wait behind failbacks.
+    fn enqueue(&mut self, slot: SlotId, lead: &Lead) {
         if lead.request.is_some() && self.allowance == Some(0) {
             self.waiting.push_front(slot);
         } else {
             self.waiting.push_back(slot);
         }
-        cx.turn.more = true;
     }
 
     /// Queues a waiting change again, or stops one whose newcomer is unreachable. Returns whether it has stopped one.
@@ -85,7 +95,7 @@ impl SetChanges {
         let unreachable = &cx.config.unreachable;
         let Some(lead) = cx.slots[index].lead_mut() else { return false };
         match &lead.change {
-            Change::Queued { .. } => self.waiting.push_back(slot),
+            Change::Queued { .. } => self.enqueue(slot, lead),
             Change::Filling { target } if waits_for_any(target, &lead.set, unreachable) => {
                 lead.change = Change::Queued { target: target.clone() };
                 self.active -= 1;
@@ -158,8 +168,13 @@ impl SetChanges {
     pub(crate) fn tick(&mut self, config: &ShardConfig, turn: &mut Turn, has_clients: bool) {
         turn.more |= self.allowance == Some(0) && !self.waiting.is_empty();
         let has_plan = config.cluster().is_some_and(|state| state.plan.is_some());
-        let may_wait = has_clients && !has_plan && !config.is_draining() && config.unreachable.is_empty();
-        self.allowance = may_wait.then(|| FAILBACKS_PER_TICK.div_ceil(config.options.shard_count.into()));
+        let may_wait = !has_plan && !config.is_draining() && config.unreachable.is_empty();
+        let mode_change = config.cluster().and_then(|state| state.databases.change.as_ref());
+        self.allowance = match may_wait {
+            true if mode_change.is_some_and(holds_failbacks) => Some(0),
+            true if has_clients => Some(FAILBACKS_PER_TICK.div_ceil(config.options.shard_count.into())),
+            _ => None,
+        };
         if !self.filled.is_empty() {
             self.filled_ticks += 1;
             turn.more = true;

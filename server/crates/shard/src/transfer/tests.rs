@@ -1,11 +1,15 @@
 //! Transfers and changes of sets, with no other part than the primary's links.
 
+use std::sync::Arc;
+
+use carousel_cluster::config::{ChangeOptions, WantedModes};
 use carousel_commands::Effect;
 use carousel_protocol::{Database, Incarnation, Position, Seq};
 
 use super::change::{Close, SetChanges};
 use super::source::queue_transfer;
 use super::{BulkState, Need, Transfers};
+use crate::Membership;
 use crate::context::Context;
 use crate::fixture::{NODES, SLOT, ack_all, member, offering, sent};
 use crate::message::ToReplica;
@@ -108,4 +112,25 @@ fn failbacks_wait_for_ticks_only_while_there_are_clients() {
     let paced = begun_in_a_tick(true);
     assert!((1..100).contains(&paced));
     assert_eq!([begun_in_a_tick(true), begun_in_a_tick(false)], [paced, 100]);
+}
+
+#[test]
+fn failbacks_wait_for_a_change_of_mode_unless_that_waits_itself() {
+    let begins = |obstacle: Option<&str>| {
+        let (mut config, mut slots, tables, mut turn) = member(NODES[0]);
+        let Membership::Member { state, .. } = &mut config.standing else { unreachable!() };
+        let wanted =
+            WantedModes { numbers: [1].into(), is_unsharded: true, is_standalone: None, homes: [].into() };
+        let mut change = state.mode_change_for(&wanted, ChangeOptions::default());
+        change.progress.obstacle = obstacle.map(String::from);
+        Arc::make_mut(state).databases.change = Some(change);
+        let cx = &mut Context { config: &config, slots: &mut slots, tables: &tables, turn: &mut turn };
+        offering(cx);
+        cx.slots.serve[0] = Serve::Leading;
+        let mut changes = SetChanges::default();
+        changes.tick(cx.config, cx.turn, false);
+        changes.queue(cx, SLOT, vec![NODES[1], NODES[0], NODES[2]]);
+        changes.begin_next(cx, &mut 1).is_some()
+    };
+    assert_eq!([begins(None), begins(Some("a session"))], [false, true]);
 }

@@ -10,15 +10,16 @@ use carousel_cluster::config::{
     WantedModes, apply,
 };
 use carousel_cluster::planted::plant;
-use carousel_commands::{Dice, DirtyFlag, Now, scan_cursor_home, scan_cursor_slot, slot_cursor};
+use carousel_commands::{Dice, DirtyFlag, Now, OnceRequest, scan_cursor_home, scan_cursor_slot, slot_cursor};
+use carousel_protocol::command_table::coordination::Batch;
 use carousel_protocol::resp::Version;
 use carousel_protocol::{Incarnation, NodeId, ShardId, key_slot};
 
 use super::*;
 use crate::Shard;
-use crate::distributed::message::Gather;
+use crate::distributed::message::{Gather, Prepare, Test};
 use crate::distributed::stored::{HOLDS, Stored};
-use crate::distributed::{Action, Answer, Blob, StepContext};
+use crate::distributed::{Action, Answer, Blob, Check, StepContext};
 use crate::fixture::cluster_of;
 use crate::receipts::Stamp;
 use crate::slot_list::Found;
@@ -405,6 +406,39 @@ fn a_coordinator_that_has_the_switch_first_does_not_take_a_key_for_missing() {
     assert!(matches!(read(&mut world.node), Err(Refusal::ModeChange(_))));
     world.node.advance(Transition::Switch { revision: 0 });
     assert!(matches!(read(&mut world.node), Ok(Answer::Vote(vote)) if !vote.copies.is_empty()));
+}
+
+#[test]
+fn a_coordinator_that_has_the_switch_first_finds_sessions_and_the_keys_of_conditions() {
+    let mut world = World::new(1);
+    let session = world.node.run("CO.OPEN moving 1000").lines().nth(1).unwrap().to_owned();
+    world.both("SET moving 1");
+    world.node.begin(false);
+    let mut copier = world.begin_piece(SlotId::COUNT);
+    world.freeze();
+    world.copy(&mut copier, Reading::Last).unwrap();
+    let slot = key_slot(b"moving");
+    let batch = request(&format!("CO.EXEC moving ONCE {session} 1 ANYSLOT DO 2 GET other"));
+    let once = OnceRequest::of(Database::MAIN, batch.argv(), &Batch::parse(batch.argv()).unwrap()).ok();
+    let check =
+        Check { database: Database::MAIN, key: Blob(b"moving".into()), test: Test::Value(Blob(b"1".into())) };
+    let id = world.node.shard.transactions().new_txn_id(NOW);
+    let actions = [
+        Action::Read(Gather { checks: vec![(0, check)], ..Gather::default() }),
+        Action::Prepare(
+            Prepare { id, home: slot, gather: Gather::default(), work: None, once, patience_ns: 1 }.into(),
+        ),
+    ];
+    let steps = actions.map(|action| crate::distributed::Step { slot, action });
+    let answer = |node: &mut Node, step| {
+        let context = &mut StepContext::new(DirtyFlag::default());
+        node.shard.transactions().execute_step(node.now, step, context, &room).map(|(answer, _)| answer)
+    };
+    assert!(steps.iter().all(|step| matches!(answer(&mut world.node, step), Err(Refusal::ModeChange(_)))));
+    world.node.advance(Transition::Switch { revision: 0 });
+    for step in &steps {
+        assert!(matches!(answer(&mut world.node, step), Ok(Answer::Vote(vote)) if vote.failed.is_none()));
+    }
 }
 
 #[test]

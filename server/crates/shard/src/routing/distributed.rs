@@ -313,6 +313,7 @@ impl Shard {
         }
         self.admit_gather_by_modes(slot, gather)?;
         if let Some(once) = &prepare.once {
+            self.admit_database(once.database(), true)?;
             self.reset_if_lossy(now, slot);
             if load::<()>(&self.tables, slot, REQUESTS, &once.name()).is_some() {
                 return Err(Refusal::Held);

@@ -93,6 +93,11 @@ impl OnceRequest {
         })
     }
 
+    /// Its database, in the layout by which its slot was chosen.
+    pub fn database(&self) -> Database {
+        self.database
+    }
+
     /// Identifies its request number among those of all sessions of a slot.
     pub fn name(&self) -> Vec<u8> {
         [&self.database.get().to_be_bytes()[..], &self.number.to_be_bytes(), &self.session].concat()

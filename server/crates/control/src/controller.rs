@@ -20,6 +20,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::node_rpc::{NodeReply, NodeRequest, ask};
 use crate::run::Control;
+use crate::tasks::spawn;
 
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(2);
 const SEAL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -249,7 +250,7 @@ impl Driver {
     /// Runs `work` in the background, and delivers the event that it ends with.
     fn spawn(&self, work: impl Future<Output = Option<Event>> + Send + 'static) {
         let inputs = self.inputs.clone();
-        tokio::spawn(async move {
+        spawn(async move {
             if let Some(event) = work.await {
                 let _ = inputs.send(Input::Event(event));
             }

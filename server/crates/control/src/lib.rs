@@ -27,6 +27,7 @@ mod startup;
 mod stop;
 mod stop_signals;
 mod subscriptions;
+mod tasks;
 
 pub use catalog::users;
 pub use listen::{accept, service_ports, socket as door};

@@ -17,7 +17,6 @@ use carousel_raft::{ConfigGroup, NodeHandler, PeerTarget};
 use carousel_shard::feed::cut::CutAttempt;
 use carousel_shard::replication::progress::Lag;
 use futures::channel::oneshot;
-use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
@@ -26,6 +25,7 @@ use crate::healing::witnesses::{LogEnds, Witness};
 use crate::pubsub::{Chunk, Receiver};
 use crate::report::activity::{Activity, activity_here};
 use crate::report::usage::{Answer, Question, Usage};
+use crate::tasks::join_all;
 
 /// A question to another node's control thread.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]

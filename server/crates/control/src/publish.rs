@@ -14,7 +14,6 @@ use carousel_protocol::NodeId;
 use carousel_raft::ConfigGroup;
 use carousel_runtime::cadence::next_tick;
 use carousel_runtime::clock;
-use futures::future::join_all;
 use tokio::sync::Notify;
 use tokio::time::MissedTickBehavior;
 
@@ -25,6 +24,7 @@ use crate::catalog::users::UserStore;
 use crate::healing::witnesses;
 use crate::report::catch_up::CatchUp;
 use crate::startup::activate::FoundOnDisk;
+use crate::tasks::{join_all, spawn};
 
 /// How often the node checks whether its copies have caught up.
 const CATCH_UP_INTERVAL: Duration = Duration::from_millis(100);
@@ -98,12 +98,7 @@ impl Publisher {
                     }
                     noted_whole = found.begin(&self.view, &self.shards, incarnation, self.was_member).await?;
                     begun = true;
-                    tokio::spawn(witnesses::report(
-                        self.group.clone(),
-                        self.view.clone(),
-                        self.me,
-                        incarnation,
-                    ));
+                    spawn(witnesses::report(self.group.clone(), self.view.clone(), self.me, incarnation));
                     if !noted_whole {
                         catch_up = CatchUp::new(true, clock::now());
                         self.view.catches_up.store(true, Ordering::Relaxed);

@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::node_rpc::{AskError, NodeReply, NodeRequest, ask};
 use crate::subscriptions::Exporter;
+use crate::tasks::spawn;
 
 const CHUNK_BYTES: usize = 128 * 1024;
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -45,11 +46,11 @@ pub(super) fn publish_map(view: &Arc<NodeView>, group: &ConfigGroup, process: u6
         map.state.members.keys().copied().filter(|node| map.joined() && *node != map.me).collect();
     // First the outboxes: a client that sees the new member may publish at once.
     for (node, outbox) in view.pubsub.set_peers(&others) {
-        tokio::spawn(Sender { view: view.clone(), group: group.clone(), process, node }.run(outbox));
+        spawn(Sender { view: view.clone(), group: group.clone(), process, node }.run(outbox));
     }
     view.map.publish(map);
     for (node, progress) in view.pubsub.set_directory_peers(&others) {
-        tokio::spawn(Exporter { view: view.clone(), group: group.clone(), process, node, progress }.run());
+        spawn(Exporter { view: view.clone(), group: group.clone(), process, node, progress }.run());
     }
     view.end_moved_subscriptions();
 }

@@ -38,6 +38,7 @@ use crate::startup::activate::FoundOnDisk;
 use crate::startup::identity::Identity;
 use crate::startup::loading::{fill_shards, read_disk};
 use crate::stop_signals::{StopSignals, outlive_others};
+use crate::tasks::spawn;
 
 /// How often rates are sampled.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
@@ -260,26 +261,26 @@ async fn run_until_stopped(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDi
     control.reserve_again().await;
     control.guard_identity(is_directory_new).await;
     control.use_seeds().await;
-    tokio::spawn(control.clone().monitor_shards());
-    tokio::spawn(control.clone().watch_problems());
-    tokio::spawn(control.clone().scrub());
-    tokio::spawn(control.clone().follow_scope());
-    tokio::spawn(control.clone().offer_password());
-    tokio::spawn(control.clone().reload_certificates());
-    tokio::spawn(control.clone().refill_when_stuck());
-    tokio::spawn(control.usage.clone().run());
-    tokio::spawn(control.clone().merge_indexes_when_member());
-    tokio::spawn(control.clone().open_abandoned_databases());
-    tokio::spawn(crate::mode_change::drive(control.clone()));
-    tokio::spawn(crate::mode_change::end_long_pauses(control.clone()));
-    tokio::spawn(crate::relocation::end_abandoned(control.clone()));
-    tokio::spawn(crate::listen::service_ports::publish(control.clone()));
-    tokio::spawn(control.clone().note_own_address());
-    tokio::spawn(crate::startup::hash_seed::keep_hash_seed(control.clone()));
-    tokio::spawn(control.clone().raise_peer_version());
+    spawn(control.clone().monitor_shards());
+    spawn(control.clone().watch_problems());
+    spawn(control.clone().scrub());
+    spawn(control.clone().follow_scope());
+    spawn(control.clone().offer_password());
+    spawn(control.clone().reload_certificates());
+    spawn(control.clone().refill_when_stuck());
+    spawn(control.usage.clone().run());
+    spawn(control.clone().merge_indexes_when_member());
+    spawn(control.clone().open_abandoned_databases());
+    spawn(crate::mode_change::drive(control.clone()));
+    spawn(crate::mode_change::end_long_pauses(control.clone()));
+    spawn(crate::relocation::end_abandoned(control.clone()));
+    spawn(crate::listen::service_ports::publish(control.clone()));
+    spawn(control.clone().note_own_address());
+    spawn(crate::startup::hash_seed::keep_hash_seed(control.clone()));
+    spawn(control.clone().raise_peer_version());
     let (registering, channel, note) =
         (control.clone(), (to_controller.clone(), inputs), found.dir().registration_note());
-    tokio::spawn(async move {
+    spawn(async move {
         registering.settle_host().await;
         run_controller(registering, channel, note).await;
     });
@@ -306,7 +307,7 @@ async fn run_until_stopped(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDi
                 message = mailbox.recv() => match message {
                     Some(ToControl::Request { request, reply }) => {
                         let control = control.clone();
-                        tokio::spawn(async move {
+                        spawn(async move {
                             let _ = reply.send(control.answer(request).await.map_err(|error| error.to_string()));
                         });
                     }

@@ -5,13 +5,13 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use carousel_node::{NodeView, ShardSender};
-use futures::future::join_all;
 use tokio::time::{sleep, timeout};
 
 use crate::error::{RequestError, Result};
 use crate::listen::dismiss::{PATIENCE, POLL, dismiss};
 use crate::report::service_manager::{hold_up_the_stop, tell_status};
 use crate::run::Control;
+use crate::tasks::{join_all, spawn};
 
 /// How long a stop waits for the requests of other nodes, and in a hurry for those of its clients.
 const SHORT_PATIENCE: Duration = Duration::from_secs(1);
@@ -61,7 +61,7 @@ impl Control {
     /// As `SHUTDOWN` does, in the background: for signals.
     pub(crate) fn shut_down(self: &Arc<Self>) {
         let this = self.clone();
-        tokio::spawn(async move {
+        spawn(async move {
             if let Err(error) = this.stop_node(StopOptions::default()).await {
                 tracing::error!("{error} The node keeps running. Use SHUTDOWN NOSAVE to stop it anyway");
             }

@@ -4,6 +4,8 @@ use std::io;
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
+use crate::tasks::spawn;
+
 /// SIGTERM and SIGINT. What comes while nobody waits is not lost.
 pub(super) struct StopSignals {
     terminate: Signal,
@@ -37,7 +39,7 @@ pub(super) fn outlive_others() -> io::Result<()> {
     // (The first that listens replaces what the signal does by itself, for good.)
     drop(signal(SignalKind::from_raw(rustix::process::Signal::XFSZ.as_raw()))?);
     let mut hang_ups = signal(SignalKind::hangup())?;
-    tokio::spawn(async move {
+    spawn(async move {
         while hang_ups.recv().await.is_some() {
             tracing::info!("SIGHUP: reopening the log file if it was moved");
         }

@@ -119,7 +119,11 @@ impl<T: Copy + PartialEq> SlotTable<T> {
 
     /// Sets or clears the values of some slots. If a slot is named twice, the last value counts.
     pub fn update(&mut self, changes: impl IntoIterator<Item = (SlotId, Option<T>)>) {
-        let mut changes: Vec<_> = changes.into_iter().collect();
+        self.update_from(changes.into_iter().collect());
+    }
+
+    /// Not generic, so that its sort is compiled once.
+    fn update_from(&mut self, mut changes: Vec<(SlotId, Option<T>)>) {
         if changes.is_empty() {
             return;
         }

@@ -11,7 +11,6 @@ use carousel_node::{NodeView, ShardSender};
 use carousel_protocol::NodeId;
 use carousel_protocol::admin::{DatabaseStatus, Databases};
 use carousel_shard::databases::DatabaseUsage;
-use futures::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::catalog::error::DatabaseError;
@@ -19,6 +18,7 @@ use crate::error::{RequestError, Result};
 use crate::node_rpc::{NodeReply, NodeRequest, NodeStats, ask};
 use crate::relocation;
 use crate::run::Control;
+use crate::tasks::join_all;
 
 /// By database number.
 pub(crate) type Usage = BTreeMap<u16, DatabaseUsage>;

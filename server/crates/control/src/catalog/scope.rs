@@ -15,7 +15,6 @@ use carousel_node::NodeView;
 use carousel_protocol::NodeId;
 use carousel_settings::scope::{REQUIREPASS, SERVER_SCOPE, is_sharable};
 use carousel_settings::{ServerScope, Settings, SettingsChange, password_bytes};
-use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 
 use crate::catalog::cluster_settings::REWRITE_MARK;
@@ -23,6 +22,7 @@ use crate::catalog::error::ConfigureError;
 use crate::error::{RequestError, Result};
 use crate::node_rpc::{NodeReply, NodeRequest, ask};
 use crate::run::Control;
+use crate::tasks::join_all;
 
 /// A node that takes longer counts as down.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);

@@ -12,12 +12,12 @@ use std::time::Duration;
 use carousel_cluster::controller::Fault;
 use carousel_wal::storage::Storage;
 use carousel_wal::{DiskStorage, damaged};
-use futures::future::join_all;
 
 use crate::node_rpc::{NodeReply, NodeRequest, ask};
 use crate::run::Control;
 use crate::startup::notes::Note;
 use crate::startup::restart::Restart;
+use crate::tasks::join_all;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// For so many intervals, checkpoints and the operator get the chance to make room.

@@ -13,6 +13,7 @@ use carousel_runtime::clock;
 
 use crate::node_rpc::{NodeRequest, ask};
 use crate::run::Control;
+use crate::tasks::spawn;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 /// Of a longer gap between two samples, only this much counts. The whole process may have been paused.
@@ -123,7 +124,7 @@ impl Control {
         for &node in state.members.keys().filter(|node| **node != self.me) {
             let group = self.group.clone();
             // A lost report only makes that node less patient.
-            tokio::spawn(async move { drop(ask(&group, node, &NodeRequest::Busy, SHARD_HUNG_AFTER).await) });
+            spawn(async move { drop(ask(&group, node, &NodeRequest::Busy, SHARD_HUNG_AFTER).await) });
         }
     }
 }

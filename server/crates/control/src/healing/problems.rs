@@ -14,10 +14,10 @@ use carousel_protocol::admin::{DownRange, HealthReport, NodeProblem, Status};
 use carousel_protocol::{NodeId, SlotId};
 use carousel_runtime::cadence::next_tick;
 use carousel_runtime::clock;
-use futures::future::join_all;
 
 use crate::node_rpc::{NodeReply, NodeRequest, ask};
 use crate::run::Control;
+use crate::tasks::{join_all, spawn};
 
 const INTERVAL: Duration = Duration::from_millis(100);
 /// A sync or an event-loop iteration of this length makes the node [slow](Acks::is_slow), for so long after its end.
@@ -92,7 +92,7 @@ impl Control {
         let health = &self.view.health;
         let mut slow_until = Duration::ZERO;
         let is_directory_gone = Arc::new(AtomicBool::new(false));
-        tokio::spawn(self.clone().watch_directory(is_directory_gone.clone()));
+        spawn(self.clone().watch_directory(is_directory_gone.clone()));
         loop {
             let time = clock::now();
             if self.is_slow() {

@@ -11,10 +11,10 @@ use carousel_node::NodeView;
 use carousel_protocol::{Incarnation, NodeId};
 use carousel_raft::ConfigGroup;
 use carousel_runtime::cadence::next_tick;
-use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 
 use crate::node_rpc::{NodeReply, NodeRequest, ask};
+use crate::tasks::join_all;
 
 const INTERVAL: Duration = Duration::from_millis(100);
 const TIMEOUT: Duration = Duration::from_millis(300);

@@ -14,6 +14,7 @@ use tokio::task::JoinHandle;
 
 use crate::listen::accept::{ListenError, accept_clients, listen_beside};
 use crate::listen::socket::Door;
+use crate::tasks::spawn;
 
 /// See the module.
 pub(crate) struct Entrances {
@@ -105,7 +106,7 @@ impl Entrances {
     }
 
     fn let_clients_in(&self, door: Door, shard: Option<ShardId>) -> JoinHandle<io::Result<()>> {
-        tokio::spawn(accept_clients(door, shard, self.shards.clone(), self.view.clone(), self.places.clone()))
+        spawn(accept_clients(door, shard, self.shards.clone(), self.view.clone(), self.places.clone()))
     }
 
     fn add(&mut self, guests: Guests, listener: TcpListener) -> io::Result<()> {

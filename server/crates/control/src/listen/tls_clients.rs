@@ -14,6 +14,7 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use crate::listen::socket::Visitor;
+use crate::tasks::spawn;
 
 /// How long a client may take for its handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -32,7 +33,7 @@ pub(crate) fn start(
     match admission {
         Ok(place) => {
             let shard = shards[place.shard].clone();
-            tokio::spawn(async move {
+            spawn(async move {
                 if let Some(Ok(stream)) =
                     shake_hands(stream, &addr, &view).await.map(ControlStream::into_socket)
                 {
@@ -43,7 +44,7 @@ pub(crate) fn start(
         Err(text) => {
             view.reject_client();
             let Ok(permit) = REFUSALS.try_acquire() else { return };
-            tokio::spawn(async move {
+            spawn(async move {
                 if let Some(stream) = shake_hands(stream, &addr, &view).await {
                     carousel_tls::refuse(stream, format!("-{text}\r\n").as_bytes()).await;
                 }

@@ -18,7 +18,6 @@ use carousel_protocol::admin::Created;
 use carousel_protocol::resp::Reply;
 use carousel_protocol::{Epoch, NodeId, SlotRun};
 use carousel_raft::CreateError;
-use futures::future::join_all;
 use tokio::time::Instant;
 
 use crate::catalog::error::DatabaseError;
@@ -34,6 +33,7 @@ use crate::relocation::member::HeldRequests;
 use crate::relocation::{Coordinator, check_founder};
 use crate::report::status::notes;
 use crate::run::Control;
+use crate::tasks::join_all;
 
 /// How long the node with keys may take to create the cluster.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(50);

@@ -16,7 +16,6 @@ use carousel_protocol::admin::{Added, MembersChanged, Plan};
 use carousel_protocol::resp::Reply;
 use carousel_raft::PeerCallError;
 use carousel_settings::HostPort;
-use futures::future::join_all;
 use tokio::time::Instant;
 
 use crate::dispatch::PROPOSE_TIMEOUT;
@@ -31,6 +30,7 @@ use crate::report::databases::WithDatabases;
 use crate::report::status::notes;
 use crate::run::Control;
 use crate::startup::upgrade::check_newcomer;
+use crate::tasks::join_all;
 
 /// N of a new cluster, unless the operator chooses it.
 pub(crate) const DEFAULT_REPLICAS: u8 = 3;

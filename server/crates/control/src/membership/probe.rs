@@ -12,6 +12,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use crate::error::without_code;
 use crate::membership::access::Access;
 use crate::membership::error::CallError;
+use crate::tasks::join_all;
 
 /// How long a node may take to answer.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -216,7 +217,7 @@ pub(crate) async fn reserve(
 /// Lets clients in again. A node that cannot be told so does it by itself when its time is over.
 pub(crate) async fn release(addresses: &[String], access: &Access, token: u64) {
     let told = addresses.iter().map(|address| reserve_one(address, access, Duration::ZERO, token));
-    futures::future::join_all(told).await;
+    join_all(told).await;
 }
 
 async fn reserve_one(

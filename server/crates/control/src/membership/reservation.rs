@@ -9,13 +9,13 @@ use std::time::Duration;
 
 use carousel_node::ToShard;
 use carousel_shard::{FOR_ANYBODY, Reservation};
-use futures::future::join_all;
 use tokio::time::Instant;
 
 use crate::error::Result;
 use crate::membership::error::ReserveError;
 use crate::node_rpc::stats_here;
 use crate::run::Control;
+use crate::tasks::{join_all, spawn};
 
 /// How long a node waits at most.
 pub(crate) const RESERVATION: Duration = Duration::from_secs(20);
@@ -91,7 +91,7 @@ impl Control {
         } else {
             *reserved = Some(Reserved { token, until: Instant::now() + duration.min(RESERVATION) });
             self.note_reserved();
-            tokio::spawn(self.clone().release_in_time(token));
+            spawn(self.clone().release_in_time(token));
             return Ok(());
         };
         if is_new {

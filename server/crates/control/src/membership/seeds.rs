@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use carousel_protocol::resp::Reply;
 use carousel_settings::HostPort;
-use futures::future::join_all;
 
 use crate::error::without_code;
 use crate::membership::address::resolve;
@@ -16,6 +15,7 @@ use crate::membership::probe::{Probe, call_within, probe};
 use crate::node_rpc::stats_here;
 use crate::run::Control;
 use crate::startup::identity::Exclusion;
+use crate::tasks::{join_all, spawn};
 
 /// The pause after a round without success doubles from the first of these to the second.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
@@ -43,7 +43,7 @@ impl Control {
                 }
             }
         }
-        tokio::spawn(self.clone().follow_seeds(seeds, may_join));
+        spawn(self.clone().follow_seeds(seeds, may_join));
     }
 
     async fn follow_seeds(self: Arc<Self>, seeds: Vec<HostPort>, may_join: bool) {

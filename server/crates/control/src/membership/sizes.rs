@@ -9,10 +9,10 @@ use carousel_cluster::sized::{self, NodeMemory, Sizes};
 use carousel_node::ShardSender;
 use carousel_protocol::{NodeId, SlotId};
 use carousel_shard::transfer::target::{headroom, tolerance};
-use futures::future::join_all;
 
 use crate::node_rpc::{NodeReply, NodeRequest, NodeStats, ask};
 use crate::run::Control;
+use crate::tasks::join_all;
 
 const TIMEOUT: Duration = Duration::from_secs(3);
 

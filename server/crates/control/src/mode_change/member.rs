@@ -11,7 +11,7 @@ use carousel_node::{NodeView, ShardSender, ToShard, clock};
 use carousel_protocol::NodeId;
 use carousel_shard::mode_change::Facts;
 use futures::channel::oneshot;
-use futures::future::{join_all, try_join_all};
+use futures::future::try_join_all;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -21,6 +21,7 @@ use crate::error::Result;
 use crate::membership::sizes::footprints_here;
 use crate::node_rpc::{NodeReply, NodeRequest, ask, stats_here};
 use crate::run::Control;
+use crate::tasks::join_all;
 
 pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) const SYNC_TIMEOUT: Duration = Duration::from_secs(60);

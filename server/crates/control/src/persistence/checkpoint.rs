@@ -26,12 +26,13 @@ use carousel_wal::storage::Storage as _;
 use carousel_wal::transactions::TransactionId;
 use carousel_wal::{DataDir, DiskStorage, Log, LogOptions, Rewrite};
 use futures::channel::oneshot;
-use futures::future::{join, join_all, try_join_all};
+use futures::future::{join, try_join_all};
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use tokio::sync::mpsc;
 
 use crate::persistence::checkpoint_policy::{Growth, Space};
 use crate::persistence::error::CheckpointError;
+use crate::tasks::{join_all, spawn};
 
 /// How long after a failure none is taken by itself: the first and the longest pause.
 const RETRY_PAUSE: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(60));
@@ -222,7 +223,7 @@ impl Checkpoints {
         // Noted here, so that whoever asks next finds it under way.
         self.view.persistence.begin(kind, now().unix_ms);
         let this = self.clone();
-        tokio::spawn(async move {
+        spawn(async move {
             let _waiter = is_urgent.then(|| this.waiting.join());
             this.take_unhurried(kind).await
         });

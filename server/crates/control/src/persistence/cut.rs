@@ -15,13 +15,13 @@ use carousel_protocol::mode_change::CutWithLayout;
 use carousel_runtime::random::random_bytes;
 use carousel_settings::{Settings, TABLE};
 use carousel_shard::feed::cut::{CutAnswer, CutAttempt, ROUNDS, join_positions};
-use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 
 use crate::error::{RequestError, Result};
 use crate::node_rpc::{NodeReply, NodeRequest, ask};
 use crate::persistence::error::CutError;
 use crate::run::Control;
+use crate::tasks::join_all;
 
 /// How long the rounds of each attempt may take, in milliseconds. Writers wait for no longer, so it starts short.
 const PATIENCE_MS: [u64; 7] = [20, 20, 40, 40, 80, 160, 320];

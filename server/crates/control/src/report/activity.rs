@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use carousel_node::NodeView;
 use carousel_node::metrics::SlowEntry;
-use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 
 use crate::node_rpc::{NodeReply, NodeRequest, ask};
 use crate::run::Control;
+use crate::tasks::join_all;
 
 /// How long the other members may take to answer.
 const TIMEOUT: Duration = Duration::from_millis(500);

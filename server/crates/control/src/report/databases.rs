@@ -8,13 +8,13 @@ use std::time::Duration;
 use carousel_cluster::config::ClusterState;
 use carousel_protocol::admin::{HealthReport, Status};
 use carousel_protocol::{NodeId, SlotId, SlotRun};
-use futures::future::join_all;
 use serde::Serialize;
 
 use crate::catalog::databases::Usage;
 use crate::node_rpc::{NodeReply, NodeRequest, ask};
 use crate::report::usage::{Answer, Question};
 use crate::run::Control;
+use crate::tasks::join_all;
 
 const TIMEOUT: Duration = Duration::from_millis(500);
 

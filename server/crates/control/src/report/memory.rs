@@ -7,11 +7,11 @@ use carousel_cluster::config::ClusterState;
 use carousel_commands::Scope;
 use carousel_node::{NodeView, ShardSender};
 use carousel_protocol::NodeId;
-use futures::future::join_all;
 use tokio::time::timeout;
 
 use crate::node_rpc::{NodeReply, NodeRequest, NodeStats, ask};
 use crate::run::Control;
+use crate::tasks::join_all;
 
 const TIMEOUT: Duration = Duration::from_millis(500);
 /// Primaries refuse writes by an estimate of a replica's room, so the replica may stay just below its limit.

@@ -11,12 +11,12 @@ use carousel_protocol::admin::{
 use carousel_protocol::{NodeId, SlotId, SlotRun};
 use carousel_shard::replication::progress::Lag;
 use carousel_shard::replication::quorum::effective;
-use futures::future::join_all;
 
 use crate::membership::join::DEFAULT_REPLICAS;
 use crate::node_rpc::{NodeReply, NodeRequest, NodeStats, ask, stats_here};
 use crate::report::databases::WithDatabases;
 use crate::run::Control;
+use crate::tasks::join_all;
 
 /// How long the other members may take to say how much they hold.
 const STATS_TIMEOUT: Duration = Duration::from_millis(500);

@@ -13,7 +13,6 @@ use std::time::{Duration, Instant};
 use carousel_node::ToShard;
 use carousel_protocol::{NodeId, ShardId};
 use carousel_wal::set_aside;
-use futures::future::join_all;
 
 use crate::error::{RequestError, Result};
 use crate::listen::dismiss::{PATIENCE, dismiss};
@@ -21,6 +20,7 @@ use crate::membership::error::JoinError;
 use crate::node_rpc::stats_here;
 use crate::run::Control;
 use crate::startup::notes::Note;
+use crate::tasks::{join_all, spawn};
 
 /// How long a node with a new data directory waits for a cluster's call before it serves. Members dial a missing peer more
 /// often than this.
@@ -144,7 +144,7 @@ impl Control {
                 tokio::time::timeout(FIRST_CALL_WAIT, self.group.called_as().wait_for(Option::is_some)).await;
         }
         self.check_identity(start);
-        tokio::spawn(self.clone().watch_identity(start));
+        spawn(self.clone().watch_identity(start));
     }
 
     async fn watch_identity(self: Arc<Self>, start: Start) {
@@ -223,7 +223,7 @@ impl Control {
                 let view = self.view.clone();
                 let mut clients = view.clients().all();
                 clients.retain(|client| client.is_proxy());
-                tokio::spawn(async move { dismiss(&view, clients, PATIENCE).await });
+                spawn(async move { dismiss(&view, clients, PATIENCE).await });
                 tracing::warn!("{line}");
             }
         }

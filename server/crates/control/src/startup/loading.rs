@@ -12,13 +12,13 @@ use carousel_shard::ShardOptions;
 use carousel_wal::damaged::unfinished_repairs;
 use carousel_wal::{DataDir, DiskStorage};
 use futures::channel::oneshot;
-use futures::future::join_all;
 use tokio::sync::mpsc;
 
 use crate::report::service_manager::{tell_status, tell_stopping};
 use crate::startup::activate::FoundOnDisk;
 use crate::startup::load::{Loaded, load};
 use crate::stop_signals::StopSignals;
+use crate::tasks::join_all;
 
 /// Between two words to the service manager.
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);

@@ -6,9 +6,9 @@ use carousel_node::{ShardSender, ToShard};
 use carousel_shard::feed::LoneHistory;
 use carousel_wal::run::RunState;
 use carousel_wal::starts;
-use futures::future::join_all;
 
 use crate::startup::activate::FoundOnDisk;
+use crate::tasks::join_all;
 
 /// Gives the shards the history, before they change any slot. A lone node first adds this start.
 pub(crate) async fn load(found: &FoundOnDisk, shards: &[ShardSender], is_lone: bool) {

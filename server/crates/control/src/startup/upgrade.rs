@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use carousel_cluster::config::{ClusterState, ConfigCommand, PEER_VERSION, PEER_VERSION_MIN};
 use carousel_protocol::NodeId;
-use futures::future::join_all;
 
 use crate::membership::error::JoinError;
 use crate::membership::probe::Probe;
 use crate::node_rpc::{NodeReply, NodeRequest, ask};
 use crate::run::Control;
+use crate::tasks::join_all;
 
 /// Pause between surveys of the members.
 const SURVEY_INTERVAL: Duration = Duration::from_millis(500);

@@ -24,6 +24,7 @@ use crate::catalog::error::StoreError;
 use crate::dispatch::PROPOSE_TIMEOUT;
 use crate::error::Result;
 use crate::node_rpc::{NodeReply, NodeRequest, wait_for_members};
+use crate::tasks::spawn;
 
 /// How long the code of one request may run.
 const LOAD_TIME_MAX: Duration = Duration::from_secs(1);
@@ -60,7 +61,7 @@ impl FunctionStore {
         let own = Mutex::new(file::read(&dir).await?);
         let store = Arc::new(Self { me, view, group, dir, was_member, own, changing: Default::default() });
         store.publish();
-        tokio::spawn(store.clone().merge_when_member());
+        spawn(store.clone().merge_when_member());
         Ok(store)
     }
 

@@ -31,6 +31,7 @@ use self::files::Local;
 use crate::catalog::error::StoreError;
 use crate::dispatch::PROPOSE_TIMEOUT;
 use crate::node_rpc::{NodeReply, NodeRequest, wait_for_members};
+use crate::tasks::spawn;
 
 /// How long a change waits for the other members to enforce it.
 const SPREAD_TIME_MAX: Duration = Duration::from_secs(2);
@@ -124,7 +125,7 @@ impl UserStore {
                 .map_err(|why| SettingsError { place: "users".into(), reason: why.to_string() })?;
         }
         store.publish();
-        tokio::spawn(store.clone().follow_cluster());
+        spawn(store.clone().follow_cluster());
         Ok(store)
     }
 

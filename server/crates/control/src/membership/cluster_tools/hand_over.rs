@@ -12,7 +12,6 @@ use carousel_protocol::resp::{Reply, ReplyWriter};
 use carousel_protocol::{NodeId, ShardId, SlotId};
 use carousel_shard::Shard;
 use futures::channel::oneshot;
-use futures::future::join_all;
 use tokio::time::{Instant, interval_at, sleep, timeout};
 
 use super::member;
@@ -20,6 +19,7 @@ use crate::error::{RequestError, Result};
 use crate::membership::cluster_tools::error::ToolError;
 use crate::membership::probe::call_within;
 use crate::run::Control;
+use crate::tasks::{join_all, spawn};
 
 /// Between checks that a running migration can still end.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -119,9 +119,7 @@ impl Control {
         for (ranges, target) in checked {
             let slots = slots_of(&ranges);
             let (this, name) = (self.clone(), self.start_migration(ranges, target, Origin::MigrateSlots));
-            tokio::spawn(
-                async move { this.follow_migration(&name, slots, target, Origin::MigrateSlots).await },
-            );
+            spawn(async move { this.follow_migration(&name, slots, target, Origin::MigrateSlots).await });
         }
         Ok(())
     }

@@ -6,10 +6,10 @@ use carousel_admin::cluster::request::{STATS_METRICS, StatsFilter, UNKNOWN_METRI
 use carousel_commands::SlotMeter;
 use carousel_protocol::SlotId;
 use carousel_protocol::resp::ReplyWriter;
-use futures::future::join_all;
 
 use crate::error::{RequestError, Result};
 use crate::run::Control;
+use crate::tasks::join_all;
 
 impl Control {
     /// The slots that this node leads, each with its keys in all databases.

@@ -13,13 +13,13 @@ use carousel_protocol::balance::{KEY_BYTES_SHOWN, TOP_COUNT_MAX};
 use carousel_protocol::{Database, SlotId};
 use carousel_shard::Shard;
 use carousel_store::ScanPosition;
-use futures::future::join_all;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use super::rates::Key;
 use super::{Usage, is_led};
+use crate::tasks::{join_all, spawn};
 
 /// Keys that a shard reads in one step, and the pause after it.
 const STEP_KEYS: usize = 2048;
@@ -60,7 +60,7 @@ impl Usage {
         let largest = &self.largest;
         let is_due = largest.not_before.lock().is_none_or(|time| Instant::now() >= time);
         if is_due && !largest.is_searching.send_replace(true) {
-            tokio::spawn(self.clone().search());
+            spawn(self.clone().search());
         }
         let mut is_searching = largest.is_searching.subscribe();
         let has_ended = tokio::time::timeout(PATIENCE, is_searching.wait_for(|is| !is)).await.is_ok();

@@ -16,7 +16,6 @@ use carousel_node::{NodeView, ShardSender};
 use carousel_protocol::{NodeId, SlotId};
 use carousel_runtime::cadence::next_tick;
 use carousel_shard::Shard;
-use futures::future::join_all;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
@@ -27,6 +26,7 @@ use self::rates::Rates;
 use self::top::NodeTop;
 use crate::node_rpc::{NodeReply, NodeRequest, ask};
 use crate::run::Control;
+use crate::tasks::join_all;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// How long a shard may take to answer. One that is busy for longer is left out.

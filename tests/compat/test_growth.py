@@ -2,6 +2,8 @@
 
 import os
 
+import pytest
+
 import harness
 from load import Load, connect
 
@@ -36,6 +38,7 @@ def wrong_keys(client):
     return wrong
 
 
+@pytest.mark.long
 def test_a_fourth_node_takes_its_part_under_load(steady_cluster):
     cluster = steady_cluster
     with connect(cluster.nodes) as client:

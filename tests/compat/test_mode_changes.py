@@ -211,6 +211,7 @@ def test_an_archive_and_a_standby_stay_exact_and_a_feed_says_why_it_stops(tmp_pa
 
 
 @pytest.mark.parametrize("series", range(harness.size(1, 10)))
+@pytest.mark.long
 def test_nodes_and_the_tool_are_killed_during_changes(tmp_path, series):
     """Each series has a new cluster, because each failure doubles the time until a node gets its slots back."""
     rng, count = random.Random(harness.SEED + series), harness.size(5_000, 50_000)

@@ -17,7 +17,7 @@ from events import FAULTS, OPERATIONS, Event
 from messages import Messages
 from scene import Scene
 from scheduler import CONTROLS, SEED, elapsed_s
-from trials import Caches, FreshReads, NodeCommands, Quorums, Scans, Scripts, Turns, Watches
+from trials import Caches, FreshReads, NodeCommands, Quorums, Renames, Scans, Scripts, Turns, Watches
 
 # Each seed has one of these, which find any lost write, and two of the others.
 LEDGERS: dict[str, Callable[[Scene], Workload]] = {"registers": Registers, "bank": Bank, "pipelines": Pipelines}
@@ -27,6 +27,7 @@ OTHERS: dict[str, Callable[[Scene], Workload]] = {
     "databases": Databases,
     "locks": Locks,
     "scans": Scans,
+    "renames": Renames,
     "caches": Caches,
     "node-commands": NodeCommands,
     "scripts": Scripts,

@@ -128,6 +128,30 @@ class Scans(Trials):
         return True
 
 
+class Renames(Trials):
+    """A renamed key keeps its value, and its old name stays free."""
+
+    def __init__(self, scene: Scene) -> None:
+        super().__init__(scene)
+        # The old names by the new ones. Each key's value is its old name.
+        self.renamed: dict[str, str] = {}
+
+    async def trial(self) -> bool:
+        old, new = (f"renamed:{next(self.scene.numbers)}" for _ in range(2))
+        with self.scene.any_endpoint().connection() as connection:
+            if not self.succeeded(await connection.call("SET", old, old)):
+                return False
+            if not self.succeeded(await connection.call("RENAME", old, new)):
+                return False
+        self.renamed[new] = old
+        return True
+
+    async def verify(self) -> None:
+        for new, old in self.renamed.items():
+            found = await self.scene.any_endpoint().read(["GET", old], ["GET", new])
+            assert found == [None, old], f"after a rename, {old} and {new} are {found}"
+
+
 class Caches(Trials):
     """A client that has cached a key is told of its change, or loses its connection."""
 

@@ -66,7 +66,7 @@ impl Upkeep<'_> {
         shard.config.check_lease(now);
         shard.release_stranded_waiters(now);
         shard.transfers.tick(&mut context!(shard), &shard.primary, now);
-        shard.changes.tick(&shard.config, &mut shard.turn, shard.transfers.has_clients);
+        shard.changes.tick(&shard.config, &mut shard.turn, shard.transfers.has_clients, now.mono_ns);
         shard.primary.tick_links(&shard.config, now);
         // A draining node's best successor may change without a new map.
         if std::mem::take(&mut shard.turn.retargets) || shard.config.is_draining() {

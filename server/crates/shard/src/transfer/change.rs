@@ -9,7 +9,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use carousel_cluster::config::{ChangeStage, ModeChange};
+use carousel_cluster::config::ChangeStage;
 use carousel_cluster::planted::{Bug, is_planted};
 use carousel_protocol::{Incarnation, NodeId, SlotId};
 
@@ -27,6 +27,8 @@ const BATCH_TICKS: usize = 23;
 const FAILBACKS_PER_TICK: usize = 12;
 /// The average number of them in one entry.
 const FAILBACK_BATCH: usize = 40;
+/// A change of mode that begins no piece for this long no longer holds failbacks up. It may wait for hours.
+const MODE_CHANGE_IDLE_NS: u64 = 5_000_000_000;
 
 /// The changes of a shard's slots. Only so many are under way at a time.
 #[derive(Default)]
@@ -40,6 +42,8 @@ pub(crate) struct SetChanges {
     filled_ticks: usize,
     /// How many more failbacks may begin before the next tick. `None` for no limit.
     allowance: Option<usize>,
+    /// The version at which the stage of a change of mode began, and when this shard first saw it.
+    mode_stage: (u64, u64),
 }
 
 /// Whether a step may close a change.
@@ -50,11 +54,6 @@ pub(crate) enum Close {
     /// One that has newcomers or is paced waits for the next batch.
     WithBatch,
     Now,
-}
-
-/// Each failback would end the copy of a piece. A change that waits between two pieces may do so for hours.
-fn holds_failbacks(change: &ModeChange) -> bool {
-    !change.is_followed && (change.stage != ChangeStage::Idle || change.progress.obstacle.is_none())
 }
 
 impl SetChanges {
@@ -165,13 +164,22 @@ impl SetChanges {
             && self.active < config.options.limits.changes_active
     }
 
-    pub(crate) fn tick(&mut self, config: &ShardConfig, turn: &mut Turn, has_clients: bool) {
+    /// Whether a change of mode is moving pieces. Each failback would end the copy of one.
+    fn is_mode_changing(&mut self, config: &ShardConfig, now_ns: u64) -> bool {
+        let change = config.cluster().and_then(|state| state.databases.change.as_ref());
+        let Some(change) = change.filter(|change| !change.is_followed) else { return false };
+        if self.mode_stage.0 != change.stage_at {
+            self.mode_stage = (change.stage_at, now_ns);
+        }
+        change.stage != ChangeStage::Idle || now_ns < self.mode_stage.1 + MODE_CHANGE_IDLE_NS
+    }
+
+    pub(crate) fn tick(&mut self, config: &ShardConfig, turn: &mut Turn, has_clients: bool, now_ns: u64) {
         turn.more |= self.allowance == Some(0) && !self.waiting.is_empty();
         let has_plan = config.cluster().is_some_and(|state| state.plan.is_some());
         let may_wait = !has_plan && !config.is_draining() && config.unreachable.is_empty();
-        let mode_change = config.cluster().and_then(|state| state.databases.change.as_ref());
         self.allowance = match may_wait {
-            true if mode_change.is_some_and(holds_failbacks) => Some(0),
+            true if self.is_mode_changing(config, now_ns) => Some(0),
             true if has_clients => Some(FAILBACKS_PER_TICK.div_ceil(config.options.shard_count.into())),
             _ => None,
         };

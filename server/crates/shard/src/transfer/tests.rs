@@ -101,7 +101,7 @@ fn failbacks_wait_for_ticks_only_while_there_are_clients() {
     cx.slots.serve[0] = Serve::Leading;
     let mut changes = SetChanges::default();
     let mut begun_in_a_tick = |has_clients| {
-        changes.tick(cx.config, cx.turn, has_clients);
+        changes.tick(cx.config, cx.turn, has_clients, 0);
         let begins = |_: &usize| {
             changes.end(cx, 0);
             changes.queue(cx, SLOT, vec![NODES[1], NODES[0], NODES[2]]);
@@ -115,22 +115,21 @@ fn failbacks_wait_for_ticks_only_while_there_are_clients() {
 }
 
 #[test]
-fn failbacks_wait_for_a_change_of_mode_unless_that_waits_itself() {
-    let begins = |obstacle: Option<&str>| {
-        let (mut config, mut slots, tables, mut turn) = member(NODES[0]);
-        let Membership::Member { state, .. } = &mut config.standing else { unreachable!() };
-        let wanted =
-            WantedModes { numbers: [1].into(), is_unsharded: true, is_standalone: None, homes: [].into() };
-        let mut change = state.mode_change_for(&wanted, ChangeOptions::default());
-        change.progress.obstacle = obstacle.map(String::from);
-        Arc::make_mut(state).databases.change = Some(change);
-        let cx = &mut Context { config: &config, slots: &mut slots, tables: &tables, turn: &mut turn };
-        offering(cx);
-        cx.slots.serve[0] = Serve::Leading;
-        let mut changes = SetChanges::default();
-        changes.tick(cx.config, cx.turn, false);
-        changes.queue(cx, SLOT, vec![NODES[1], NODES[0], NODES[2]]);
+fn failbacks_wait_for_a_change_of_mode_unless_that_begins_no_piece() {
+    let (mut config, mut slots, tables, mut turn) = member(NODES[0]);
+    let Membership::Member { state, .. } = &mut config.standing else { unreachable!() };
+    let wanted =
+        WantedModes { numbers: [1].into(), is_unsharded: true, is_standalone: None, homes: [].into() };
+    let change = state.mode_change_for(&wanted, ChangeOptions::default());
+    Arc::make_mut(state).databases.change = Some(change);
+    let cx = &mut Context { config: &config, slots: &mut slots, tables: &tables, turn: &mut turn };
+    offering(cx);
+    cx.slots.serve[0] = Serve::Leading;
+    let mut changes = SetChanges::default();
+    changes.queue(cx, SLOT, vec![NODES[1], NODES[0], NODES[2]]);
+    let begins_at = |seconds: u64| {
+        changes.tick(cx.config, cx.turn, false, seconds * 1_000_000_000);
         changes.begin_next(cx, &mut 1).is_some()
     };
-    assert_eq!([begins(None), begins(Some("a session"))], [false, true]);
+    assert_eq!([0, 3, 60].map(begins_at), [false, false, true]);
 }

@@ -11,6 +11,7 @@ import monitoring
 from deployment import databases, primary_of
 from harness import eventually
 from ports import Client
+from test_mode_change_pieces import half_sharded, standalone
 
 pytestmark = pytest.mark.long
 
@@ -151,6 +152,18 @@ def test_a_standalone_cluster_shows_databases_instead_of_slots(browser):
         browser.await_text("#notices .error b", "database")
         browser.await_text(cell(1, "State"), "Down")
         look(browser, "standalone-outage")
+
+
+def test_a_change_of_mode_shows_its_progress_and_what_it_waits_for(browser, tmp_path, stop_servers):
+    node = standalone(tmp_path, admin=True).nodes[0]
+    browser.open(f"http://{node.admin_address}/")
+    with half_sharded(tmp_path, node) as command:
+        browser.await_text(cell(1, "State"), "Changing mode")
+        browser.await_text("#notices", "open sessions")
+        browser.await_text(cell(1, "State"), "% sharded, waiting")
+        look(browser, "change-of-mode")
+        command.release()
+        browser.await_text(cell(1, "State"), "Served")
 
 
 @pytest.mark.parametrize("mode", ["standalone", "sharded"])

@@ -87,7 +87,7 @@ function row(database, cluster, busiest, change) {
 function progress({ mode, bytes_done, bytes_total, obstacle }) {
   const done = bytes_total > 0 ? Math.min(1, bytes_done / bytes_total) : 0;
   const text = `${Math.floor(100 * done)} % ${mode}${obstacle ? ", waiting" : ""}`;
-  const element = html("span", "share", bar(done, "everywhere"), html("span", "", text));
+  const element = html("span", "progress", bar(done, "everywhere"), html("span", "", text));
   element.title = obstacle ?? "";
   return [element];
 }

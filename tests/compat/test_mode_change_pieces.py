@@ -24,7 +24,7 @@ import rq_tasks
 import test_archive
 import test_standby
 from carousel_coordination import Coordinator
-from deployment import databases
+from deployment import databases, primary_of
 from harness import admin, eventually
 from ledger import Ledger
 from moments import Program, refusal, report
@@ -253,7 +253,8 @@ def test_a_standby_shows_every_key_while_its_source_changes_its_mode(tmp_path):
 
 def test_a_client_that_reads_no_replies_does_not_prolong_the_pauses(tmp_path):
     cluster = standalone(tmp_path, 2, keys=0, settings=["--loglevel", "debug"])
-    node = cluster.nodes[0]
+    # Its requests are relayed.
+    node = next(one for one in cluster.nodes if one is not primary_of(cluster))
     assert ask(node.port, "SET", "big", "x" * 1_000_000) == "OK"
     with Client(node.port) as stuck:
         stuck.send(*[["GET", "big"]] * 100)

@@ -316,7 +316,8 @@ def test_tls_clients_are_sent_to_the_shards_tls_ports(tmp_path):
         harness.admin(nodes[0], "create", nodes[0].address, f"{harness.HOST}:{nodes[1].port + 2}")
         for node in nodes:
             harness.eventually("all slots are served", lambda node=node: harness.is_whole(node))
-        assert nodes[1].address in harness.admin(nodes[0], "status")
+        # It exits with 3 until the nodes have caught up.
+        assert nodes[1].address in harness.eventually("all is well", lambda: harness.admin(nodes[0], "status"))
         check_redirections([port + shard for port in tls_ports for shard in (1, 2)])
         assert ports_in(slots(nodes[0].port)) == {port for node in nodes for port in shard_ports(node, 2)}
 

@@ -36,17 +36,6 @@ pub struct Tally {
     pub(super) in_flight: u64,
 }
 
-impl Tally {
-    /// How far a load is, if it has read this fraction of its source. Reading runs ahead of writing.
-    pub fn fraction_written(&self, fraction_read: f64) -> f64 {
-        let answered = self.written + self.expired + self.refused;
-        match self.in_flight {
-            0 => fraction_read,
-            in_flight => fraction_read * answered as f64 / (answered + in_flight) as f64,
-        }
-    }
-}
-
 /// A key and what is wrong with it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Refusal {
@@ -90,6 +79,15 @@ impl Tally {
             self.refusals.push(refusal);
         }
         self.refused += 1;
+    }
+
+    /// How far a load is, if it has read this fraction of its source. Reading runs ahead of writing.
+    pub fn fraction_written(&self, fraction_read: f64) -> f64 {
+        let answered = self.written + self.expired + self.refused;
+        match self.in_flight {
+            0 => fraction_read,
+            in_flight => fraction_read * answered as f64 / (answered + in_flight) as f64,
+        }
     }
 
     /// What was already written, for an error message.

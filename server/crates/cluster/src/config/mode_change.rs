@@ -58,7 +58,7 @@ pub struct ChangeOptions {
     pub prefers_one_piece: bool,
 }
 
-/// For operators, and for pacing. It may be a second old.
+/// For operators. No decision depends on it.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct ChangeProgress {
     /// See [`ChangeStatus`].

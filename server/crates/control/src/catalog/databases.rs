@@ -63,13 +63,13 @@ pub(crate) fn memory_warnings(state: &ClusterState, stats: &BTreeMap<NodeId, Nod
             (100 * stats.bytes).checked_div(stats.bytes_max).filter(|percent| *percent >= WARNING_PERCENT)?;
         let is_here = |slot| state.slots.run_of(slot).is_some_and(|run| run.replicas.contains(node));
         let homes = state.databases.homes.iter().filter(|(_, slot)| is_here(**slot));
-        let numbers: Vec<_> = homes.map(|(number, _)| number.to_string()).take(16).collect();
+        let numbers = first_numbers(homes.map(|(number, _)| number));
         (!numbers.is_empty()).then(|| {
             format!(
                 "{} has used {percent} % of its memory for data, and holds unsharded databases ({}). Such a database cannot spread \
                  to more nodes: raise maxmemory, and see 'database list'.",
                 state.address_of(*node),
-                numbers.join(", ")
+                numbers
             )
         })
     };

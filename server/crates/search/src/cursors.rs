@@ -7,7 +7,7 @@ use carousel_protocol::resp::ReplyWriter;
 use crate::definition::Definition;
 use crate::error::{Error, Result};
 use crate::limits::{CURSOR_BYTES_MAX, CURSORS_MAX, RESULTS_MAX};
-use crate::pace::Pace;
+use crate::pace::{Pace, Paced};
 use crate::part::{Part, Selection, Statistics, Task};
 use crate::request::{Output, Request, Stage};
 use crate::table::Table;
@@ -102,32 +102,39 @@ impl Cursor {
     ///
     /// # Errors
     /// It reaches a limit. The cursor is unchanged then.
-    pub async fn fill(&mut self, request: &Request, parts: Vec<Part>, pace: &Pace<'_>) -> Result<()> {
-        let Output::Pipeline(pipeline) = &request.output else {
-            unreachable!("only aggregations have cursors")
-        };
-        let later = pipeline.stages[pipeline.early().0.count()..]
-            .iter()
-            .filter_map(|stage| if let Stage::Row(stage) = stage { Some(stage) } else { None });
-        let (mut loaded, mut quota) = (BTreeMap::new(), pace.quota());
-        for mut row in parts.into_iter().flat_map(|part| part.rows) {
-            if row.passes(later.clone(), pace).await? {
-                quota.charge(row.bytes())?;
-                request.computed.iter().for_each(|at| row.values[*at].round());
-                loaded.insert(std::mem::take(&mut row.key), row);
+    pub fn fill<'a>(
+        &'a mut self,
+        request: &'a Request,
+        parts: Vec<Part>,
+        pace: &'a Pace<'_>,
+    ) -> Paced<'a, Result<()>> {
+        Box::pin(async move {
+            let Output::Pipeline(pipeline) = &request.output else {
+                unreachable!("only aggregations have cursors")
+            };
+            let later = pipeline.stages[pipeline.early().0.count()..]
+                .iter()
+                .filter_map(|stage| if let Stage::Row(stage) = stage { Some(stage) } else { None });
+            let (mut loaded, mut quota) = (BTreeMap::new(), pace.quota());
+            for mut row in parts.into_iter().flat_map(|part| part.rows) {
+                if row.passes(later.clone(), pace).await? {
+                    quota.charge(row.bytes())?;
+                    request.computed.iter().for_each(|at| row.values[*at].round());
+                    loaded.insert(std::mem::take(&mut row.key), row);
+                }
+                pace.spend(300).await?;
             }
-            pace.spend(300).await?;
-        }
-        let rows = &mut self.table.rows;
-        let (outlines, rest) = (Vec::from_iter(rows.drain(..self.count.min(rows.len()))), rows.len());
-        for outline in outlines.into_iter().rev() {
-            if let Some(row) = loaded.remove(&outline.key) {
-                rows.push_front(row);
+            let rows = &mut self.table.rows;
+            let (outlines, rest) = (Vec::from_iter(rows.drain(..self.count.min(rows.len()))), rows.len());
+            for outline in outlines.into_iter().rev() {
+                if let Some(row) = loaded.remove(&outline.key) {
+                    rows.push_front(row);
+                }
+                pace.work(300).await;
             }
-            pace.work(300).await;
-        }
-        self.filled = Some(rows.len() - rest);
-        Ok(())
+            self.filled = Some(rows.len() - rest);
+            Ok(())
+        })
     }
 
     /// Writes the next rows and the id. Returns the cursor, unless it has reached its end.

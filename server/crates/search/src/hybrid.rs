@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use carousel_protocol::resp::ReplyWriter;
 
 use crate::error::Result;
-use crate::pace::Pace;
+use crate::pace::{Pace, Paced};
 use crate::part::Row;
 use crate::request::{Fusion, Hybrid, Output, RANKED_BY, Source};
 use crate::table::{Table, sorted};
@@ -21,33 +21,41 @@ impl Hybrid {
     ///
     /// # Errors
     /// It reaches a limit.
-    pub async fn write(
-        &self,
+    pub fn write<'a>(
+        &'a self,
         found: [Table; 2],
         elapsed_ms: f64,
-        out: &mut ReplyWriter<'_>,
-        pace: &Pace<'_>,
-    ) -> Result<()> {
-        let Output::Pipeline(pipeline) = &self.result.output else { unreachable!("it is an aggregation") };
-        let rows =
-            sorted(self.fuse(found, pace).await?, |row| Reverse(Value::Number(row.score)), usize::MAX, pace)
-                .await?;
-        let mut table =
-            Table::of_pipeline((&self.result, pipeline), (rows, 0), None, pace.quota(), pace).await?;
-        if !self.shows_score && !pipeline.has_groups() {
-            table.rows.iter_mut().for_each(|row| row.values[0] = Value::Null);
-        }
-        out.map(4);
-        out.simple("total_results");
-        out.integer(table.total as i64);
-        out.simple("results");
-        out.array(table.rows.len());
-        table.write_each(table.rows.len(), out, pace, Table::write_fields).await?;
-        out.simple("warnings");
-        out.array(0);
-        out.simple("execution_time");
-        out.double(elapsed_ms);
-        Ok(())
+        out: &'a mut ReplyWriter<'_>,
+        pace: &'a Pace<'_>,
+    ) -> Paced<'a, Result<()>> {
+        Box::pin(async move {
+            let Output::Pipeline(pipeline) = &self.result.output else {
+                unreachable!("it is an aggregation")
+            };
+            let rows = sorted(
+                self.fuse(found, pace).await?,
+                |row| Reverse(Value::Number(row.score)),
+                usize::MAX,
+                pace,
+            )
+            .await?;
+            let mut table =
+                Table::of_pipeline((&self.result, pipeline), (rows, 0), None, pace.quota(), pace).await?;
+            if !self.shows_score && !pipeline.has_groups() {
+                table.rows.iter_mut().for_each(|row| row.values[0] = Value::Null);
+            }
+            out.map(4);
+            out.simple("total_results");
+            out.integer(table.total as i64);
+            out.simple("results");
+            out.array(table.rows.len());
+            table.write_each(table.rows.len(), out, pace, Table::write_fields).await?;
+            out.simple("warnings");
+            out.array(0);
+            out.simple("execution_time");
+            out.double(elapsed_ms);
+            Ok(())
+        })
     }
 
     async fn fuse(&self, found: [Table; 2], pace: &Pace<'_>) -> Result<Vec<Row>> {

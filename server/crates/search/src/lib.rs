@@ -42,7 +42,7 @@ pub use self::definition::Definition;
 pub use self::error::Error;
 pub use self::host::{Host, NoteChange};
 pub use self::info::write_info;
-pub use self::pace::{Pace, Pending, Scheduler};
+pub use self::pace::{Pace, Paced, Pending, Scheduler};
 pub use self::part::{Part, Selection, Statistics, Task};
 pub use self::request::{Hybrid, Request};
 pub use self::shard::{IndexUsage, Indexes, Reservation};

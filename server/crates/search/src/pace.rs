@@ -9,8 +9,11 @@ use crate::error::{Error, Result};
 use crate::limits::RESULT_BYTES_MAX;
 use crate::quota::Quota;
 
+/// Work that pauses. It is boxed, so that it is compiled in this crate and not in each one that polls it.
+pub type Paced<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
+
 /// A wait.
-pub type Pending<'a> = Pin<Box<dyn Future<Output = ()> + 'a>>;
+pub type Pending<'a> = Paced<'a, ()>;
 
 /// The event loop that runs the work.
 pub trait Scheduler {

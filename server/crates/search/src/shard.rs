@@ -21,7 +21,7 @@ use crate::execute::{self, Context};
 use crate::host::Host;
 use crate::index::{Backlog, Index, Scope};
 use crate::limits::KEYS_LISTED_MAX;
-use crate::pace::Pace;
+use crate::pace::{Pace, Paced};
 use crate::part::{Figures, Part, Row, Task};
 use crate::request::Request;
 use crate::shard::overlay::{Access, Overlay, Reader};
@@ -191,53 +191,56 @@ impl Indexes {
     }
 
     /// Gives each index a turn of background work. Returns whether more can be done at once.
-    pub async fn work(&self, host: &dyn Host, pace: &Pace<'_>) -> bool {
-        for entry in self.dropped.take() {
-            match entry.index.try_write() {
-                Ok(mut index) => entry.reset(&mut index, host),
-                Err(_) => self.dropped.borrow_mut().push(entry.clone()),
-            }
-        }
-        self.turns.update(|turns| turns + 1);
-        let (entries, mut has_more) = (Vec::from_iter(self.by_fingerprint.borrow().values().cloned()), false);
-        for entry in entries {
-            entry.begin_held_scan(host.now_ms());
-            // A long query must not hold up the other indexes.
-            let Some(access) = entry.access(host, pace, PATIENCE_MS).await else {
-                has_more = true;
-                continue;
-            };
-            let until_ns = pace.spent_ns() + entry.owed_ns.take().clamp(TURN_NS_MIN, TURN_NS_MAX);
-            let mut index = match access {
-                Access::Alone(index) => index,
-                Access::Beside(main, overlay) => {
-                    has_more |= self.work_beside((&main.index, &overlay), host, until_ns, pace).await;
-                    entry.note_usage(&main.index);
-                    continue;
+    pub fn work<'a>(&'a self, host: &'a dyn Host, pace: &'a Pace<'_>) -> Paced<'a, bool> {
+        Box::pin(async move {
+            for entry in self.dropped.take() {
+                match entry.index.try_write() {
+                    Ok(mut index) => entry.reset(&mut index, host),
+                    Err(_) => self.dropped.borrow_mut().push(entry.clone()),
                 }
-            };
-            let takes_changes = index.backlog.wants_more();
-            if takes_changes {
-                self.take_changes(&entry, &mut index, host);
             }
-            let is_graph_turn =
-                self.turns.get().is_multiple_of(GRAPH_TURN) && index.graph_with_work().is_some();
-            let is_current = !is_graph_turn
-                && catch_up((&mut index, &entry.changes), None, host, until_ns, pace).await.is_some()
-                && takes_changes;
-            self.note_progress(&mut index);
-            if index.is_hollow() {
-                entry.reset(&mut index, host);
+            self.turns.update(|turns| turns + 1);
+            let (entries, mut has_more) =
+                (Vec::from_iter(self.by_fingerprint.borrow().values().cloned()), false);
+            for entry in entries {
+                entry.begin_held_scan(host.now_ms());
+                // A long query must not hold up the other indexes.
+                let Some(access) = entry.access(host, pace, PATIENCE_MS).await else {
+                    has_more = true;
+                    continue;
+                };
+                let until_ns = pace.spent_ns() + entry.owed_ns.take().clamp(TURN_NS_MIN, TURN_NS_MAX);
+                let mut index = match access {
+                    Access::Alone(index) => index,
+                    Access::Beside(main, overlay) => {
+                        has_more |= self.work_beside((&main.index, &overlay), host, until_ns, pace).await;
+                        entry.note_usage(&main.index);
+                        continue;
+                    }
+                };
+                let takes_changes = index.backlog.wants_more();
+                if takes_changes {
+                    self.take_changes(&entry, &mut index, host);
+                }
+                let is_graph_turn =
+                    self.turns.get().is_multiple_of(GRAPH_TURN) && index.graph_with_work().is_some();
+                let is_current = !is_graph_turn
+                    && catch_up((&mut index, &entry.changes), None, host, until_ns, pace).await.is_some()
+                    && takes_changes;
+                self.note_progress(&mut index);
+                if index.is_hollow() {
+                    entry.reset(&mut index, host);
+                }
+                while let Some(vectors) = index.graph_with_work().filter(|_| pace.spent_ns() < until_ns) {
+                    vectors.work(pace).await;
+                }
+                has_more |= !is_current || index.graph_with_work().is_some();
+                entry.note_usage(&index);
+                drop(index);
+                pace.work(200).await;
             }
-            while let Some(vectors) = index.graph_with_work().filter(|_| pace.spent_ns() < until_ns) {
-                vectors.work(pace).await;
-            }
-            has_more |= !is_current || index.graph_with_work().is_some();
-            entry.note_usage(&index);
-            drop(index);
-            pace.work(200).await;
-        }
-        has_more
+            has_more
+        })
     }
 
     fn take_changes(&self, entry: &Entry, index: &mut Index, host: &dyn Host) {
@@ -250,43 +253,45 @@ impl Indexes {
     ///
     /// # Errors
     /// Then no slot is served.
-    pub async fn execute(
-        &self,
-        (fingerprint, slots): (u64, &SlotMask),
-        (task, request): (Task, Option<&Request>),
-        host: &dyn Host,
-        pace: &Pace<'_>,
-    ) -> Result<(Part, SlotMask)> {
-        let entry = self.by_fingerprint.borrow().get(&fingerprint).cloned().ok_or(Error::Retry)?;
-        if matches!(task, Task::SkipScan) {
-            let served = host.admit(slots);
-            // Without its slots, it may have been cut off until after the reply.
-            entry.held_scan.borrow_mut().take_if(|_| served == *slots);
-            return Ok((Part::default(), served));
-        }
-        entry.begin_held_scan(u64::MAX);
-        let access = if host.is_in_transaction() {
-            self.collect(host);
-            entry.access_in_transaction(host, pace).await
-        } else {
-            entry.access(host, pace, u64::MAX).await
-        };
-        let access = access.ok_or(Error::Late)?;
-        if entry.is_dropped.get() {
-            return Err(Error::Retry);
-        }
-        let (start_ns, is_query) = (pace.spent_ns(), matches!(task, Task::Find(_) | Task::Select(..)));
-        let result = match access {
-            Access::Alone(index) => {
-                self.execute_alone((&entry, index), slots, (task, request), host, pace).await
+    pub fn execute<'a>(
+        &'a self,
+        (fingerprint, slots): (u64, &'a SlotMask),
+        (task, request): (Task, Option<&'a Request>),
+        host: &'a dyn Host,
+        pace: &'a Pace<'_>,
+    ) -> Paced<'a, Result<(Part, SlotMask)>> {
+        Box::pin(async move {
+            let entry = self.by_fingerprint.borrow().get(&fingerprint).cloned().ok_or(Error::Retry)?;
+            if matches!(task, Task::SkipScan) {
+                let served = host.admit(slots);
+                // Without its slots, it may have been cut off until after the reply.
+                entry.held_scan.borrow_mut().take_if(|_| served == *slots);
+                return Ok((Part::default(), served));
             }
-            Access::Beside(main, overlay) => {
-                Box::pin(self.execute_beside((&main, &overlay), slots, (task, request), host, pace)).await
+            entry.begin_held_scan(u64::MAX);
+            let access = if host.is_in_transaction() {
+                self.collect(host);
+                entry.access_in_transaction(host, pace).await
+            } else {
+                entry.access(host, pace, u64::MAX).await
+            };
+            let access = access.ok_or(Error::Late)?;
+            if entry.is_dropped.get() {
+                return Err(Error::Retry);
             }
-        };
-        entry.owed_ns.update(|owed| owed + pace.spent_ns() - start_ns);
-        entry.usage.update(|usage| IndexUsage { queries: usage.queries + u64::from(is_query), ..usage });
-        result
+            let (start_ns, is_query) = (pace.spent_ns(), matches!(task, Task::Find(_) | Task::Select(..)));
+            let result = match access {
+                Access::Alone(index) => {
+                    self.execute_alone((&entry, index), slots, (task, request), host, pace).await
+                }
+                Access::Beside(main, overlay) => {
+                    Box::pin(self.execute_beside((&main, &overlay), slots, (task, request), host, pace)).await
+                }
+            };
+            entry.owed_ns.update(|owed| owed + pace.spent_ns() - start_ns);
+            entry.usage.update(|usage| IndexUsage { queries: usage.queries + u64::from(is_query), ..usage });
+            result
+        })
     }
 
     async fn execute_alone(

@@ -6,7 +6,7 @@ use carousel_protocol::resp::{ReplyWriter, Version};
 
 use crate::error::{Error, Result};
 use crate::order::{Least, SortKey};
-use crate::pace::Pace;
+use crate::pace::{Pace, Paced};
 use crate::part::{Groups, Part, Row, Task};
 use crate::quota::Quota;
 use crate::request::{Grouping, Output, Pipeline, Request, RowStage, Stage};
@@ -37,49 +37,57 @@ impl Table {
     ///
     /// # Errors
     /// It reaches a limit.
-    pub async fn of(request: &Request, task: &Task, parts: Vec<Part>, pace: &Pace<'_>) -> Result<Self> {
-        let (mut total, mut rows, mut groups, mut quota) = (0, Vec::new(), Groups::default(), pace.quota());
-        for part in parts {
-            total += part.total;
-            for row in part.rows {
-                quota.charge(row.bytes())?;
-                rows.push(row);
-                pace.spend(50).await?;
-            }
-            for group in part.groups.0 {
-                groups.merge(group, &mut quota, pace).await?;
-            }
-        }
-        if let Some((count, _)) = request.query.knn {
-            rows = sorted(rows, |row| Value::Number(row.distance.into()), count, pace).await?;
-            total = rows.len() as u64;
-        }
-        let shape = match &request.output {
-            Output::Page(page) => {
-                rows = sorted(rows, |row| row.order.clone(), page.offset + page.count, pace).await?;
-                rows.drain(..page.offset.min(rows.len()));
-                if page.has_sort_keys && !page.is_sorted {
-                    rows.iter_mut().for_each(|row| row.order = None);
+    pub fn of<'a>(
+        request: &'a Request,
+        task: &'a Task,
+        parts: Vec<Part>,
+        pace: &'a Pace<'_>,
+    ) -> Paced<'a, Result<Self>> {
+        Box::pin(async move {
+            let (mut total, mut rows, mut groups, mut quota) =
+                (0, Vec::new(), Groups::default(), pace.quota());
+            for part in parts {
+                total += part.total;
+                for row in part.rows {
+                    quota.charge(row.bytes())?;
+                    rows.push(row);
+                    pace.spend(50).await?;
                 }
-                Shape {
-                    has_key: true,
-                    has_score: page.has_scores,
-                    has_sort_key: page.has_sort_keys,
-                    has_fields: page.has_content,
-                    has_nulls: false,
+                for group in part.groups.0 {
+                    groups.merge(group, &mut quota, pace).await?;
                 }
             }
-            Output::Pipeline(pipeline) => {
-                let done = request.query.knn.is_none().then_some(groups);
-                let left_out = if matches!(task, Task::Select(..)) && pipeline.cut().is_some() {
-                    total.saturating_sub(rows.len() as u64)
-                } else {
-                    0
-                };
-                return Self::of_pipeline((request, pipeline), (rows, left_out), done, quota, pace).await;
+            if let Some((count, _)) = request.query.knn {
+                rows = sorted(rows, |row| Value::Number(row.distance.into()), count, pace).await?;
+                total = rows.len() as u64;
             }
-        };
-        Ok(Self { total, names: request.names.clone(), rows: rows.into(), shape, bytes: quota.bytes })
+            let shape = match &request.output {
+                Output::Page(page) => {
+                    rows = sorted(rows, |row| row.order.clone(), page.offset + page.count, pace).await?;
+                    rows.drain(..page.offset.min(rows.len()));
+                    if page.has_sort_keys && !page.is_sorted {
+                        rows.iter_mut().for_each(|row| row.order = None);
+                    }
+                    Shape {
+                        has_key: true,
+                        has_score: page.has_scores,
+                        has_sort_key: page.has_sort_keys,
+                        has_fields: page.has_content,
+                        has_nulls: false,
+                    }
+                }
+                Output::Pipeline(pipeline) => {
+                    let done = request.query.knn.is_none().then_some(groups);
+                    let left_out = if matches!(task, Task::Select(..)) && pipeline.cut().is_some() {
+                        total.saturating_sub(rows.len() as u64)
+                    } else {
+                        0
+                    };
+                    return Self::of_pipeline((request, pipeline), (rows, left_out), done, quota, pace).await;
+                }
+            };
+            Ok(Self { total, names: request.names.clone(), rows: rows.into(), shape, bytes: quota.bytes })
+        })
     }
 
     /// For the arguments, see [`run`].
@@ -109,28 +117,38 @@ impl Table {
     ///
     /// # Errors
     /// The time is over, or the reply is too long.
-    pub async fn write(&mut self, count: usize, out: &mut ReplyWriter<'_>, pace: &Pace<'_>) -> Result<()> {
-        let (count, is_map) = (count.min(self.rows.len()), out.version == Version::Resp3);
-        let Shape { has_key, has_score, has_sort_key, has_fields, .. } = self.shape;
-        if is_map {
-            out.map(5);
-            out.simple("attributes");
-            out.array(0);
-            ["format", "STRING", "warning"].into_iter().for_each(|text| out.simple(text));
-            out.array(0);
-            out.simple("total_results");
-        } else {
-            out.array(
-                1 + count
-                    * [has_key, has_score, has_sort_key, has_fields].map(usize::from).iter().sum::<usize>(),
-            );
-        }
-        out.integer(self.total as i64);
-        if is_map {
-            out.simple("results");
-            out.array(count);
-        }
-        self.write_each(count, out, pace, |table, row, out| table.write_row(row, is_map, out)).await
+    pub fn write<'a>(
+        &'a mut self,
+        count: usize,
+        out: &'a mut ReplyWriter<'_>,
+        pace: &'a Pace<'_>,
+    ) -> Paced<'a, Result<()>> {
+        Box::pin(async move {
+            let (count, is_map) = (count.min(self.rows.len()), out.version == Version::Resp3);
+            let Shape { has_key, has_score, has_sort_key, has_fields, .. } = self.shape;
+            if is_map {
+                out.map(5);
+                out.simple("attributes");
+                out.array(0);
+                ["format", "STRING", "warning"].into_iter().for_each(|text| out.simple(text));
+                out.array(0);
+                out.simple("total_results");
+            } else {
+                out.array(
+                    1 + count
+                        * [has_key, has_score, has_sort_key, has_fields]
+                            .map(usize::from)
+                            .iter()
+                            .sum::<usize>(),
+                );
+            }
+            out.integer(self.total as i64);
+            if is_map {
+                out.simple("results");
+                out.array(count);
+            }
+            self.write_each(count, out, pace, |table, row, out| table.write_row(row, is_map, out)).await
+        })
     }
 
     pub(crate) async fn write_each(

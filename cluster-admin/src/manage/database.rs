@@ -28,7 +28,7 @@ Examples:
   cluster-admin database shard 0 --dry-run
   cluster-admin database unshard 0
 
-An unsharded database keeps all its keys in one slot. On the proxy port it behaves as one Redis, and it must fit into one node.
+An unsharded database keeps all its keys in one slot, so it must fit into one node. It behaves as one Redis in a standalone cluster and on the proxy port.
 A sharded database, the default, spreads its keys over all nodes. A change moves the keys piece by piece while they serve, and
 needs all nodes. It goes on if this command stops; run the command again to wait for it.")]
 pub struct DatabaseArgs {

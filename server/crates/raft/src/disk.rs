@@ -6,7 +6,7 @@
 //!
 //! | table | key | value |
 //! |---|---|---|
-//! | `meta` | `format` | `u8`, [`FORMAT`] |
+//! | `meta` | `format` | `u8`: [`FORMAT`], or the cluster's peer protocol from [`PROTOCOL_AS_FORMAT`] on |
 //! | `meta` | `invited` | `u8`: see [`Invited`] |
 //! | `meta` | `secret-required` | `u8`: 1 if peers must prove the cluster secret; see [`super::secrecy`] |
 //! | `meta` | `commits` | postcard of the number of commits so far |
@@ -27,6 +27,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
+use carousel_cluster::config::PEER_VERSION;
 use openraft::storage::LogFlushed;
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
 use serde::de::DeserializeOwned;
@@ -40,12 +41,15 @@ use super::types::{Entry, LogId, SnapshotMeta, TypeConfig, Vote};
 
 /// Version of the layout above.
 pub(super) const FORMAT: u8 = 1;
+/// From this peer protocol on, the file has the protocol's number as its format. An older build then refuses the file. It would
+/// otherwise take the entries that it cannot decode for damage, and move the file aside.
+const PROTOCOL_AS_FORMAT: u16 = 8;
 /// The file's name in the config directory.
 pub(super) const FILE: &str = "raft.redb";
 /// Writes that need not be durable wait this long for one that must be, whose commit they then share.
 const LAZY_MAX: Duration = Duration::from_millis(500);
 
-const META: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("meta");
+pub(super) const META: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("meta");
 const LOG: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("log");
 
 /// The config directory cannot be used.
@@ -68,7 +72,7 @@ pub enum OpenError {
         source: Box<redb::Error>,
     },
     /// Written by another version.
-    #[error("{path} has format {found}, this version reads format {FORMAT}")]
+    #[error("{path} has format {found}, this version reads formats up to {PEER_VERSION}: upgrade this node")]
     Format {
         /// The file.
         path: PathBuf,
@@ -192,6 +196,8 @@ pub(super) enum Op {
     Purge(LogId),
     /// Saves how far the log is committed. Lazy: the group tells it again.
     Committed(Option<LogId>),
+    /// Raises the file's format for this peer protocol. Lazy: the first entry that needs the protocol comes later.
+    Protocol(u16),
     /// Replaces the snapshot; answers its bytes.
     Snapshot(SnapshotMeta, SnapshotSource, Done<Arc<Vec<u8>>>),
 }
@@ -207,7 +213,7 @@ pub(super) enum SnapshotSource {
 impl Op {
     fn is_lazy(&self) -> bool {
         match self {
-            Op::Purge(_) | Op::Committed(_) => true,
+            Op::Purge(_) | Op::Committed(_) | Op::Protocol(_) => true,
             Op::Invited(..)
             | Op::SecretRequired(..)
             | Op::Vote(..)
@@ -397,7 +403,7 @@ fn load(database: &Database, path: &Path) -> Result<Loaded, OpenError> {
         Ok::<_, OpenError>(value.map(|value| value.value().to_vec()))
     };
     let found = bytes("format")?.and_then(|format| format.first().copied()).unwrap_or_default();
-    if found != FORMAT {
+    if found != FORMAT && !(PROTOCOL_AS_FORMAT..=PEER_VERSION).contains(&found.into()) {
         return Err(OpenError::Format { path: path.into(), found });
     }
     fn value<T: DeserializeOwned>(bytes: Option<Vec<u8>>) -> Result<Option<T>, String> {
@@ -527,6 +533,14 @@ fn commit(
                 }
                 Op::Committed(Some(id)) => drop(meta.insert("committed", &encode(id)[..])?),
                 Op::Committed(None) => drop(meta.remove("committed")?),
+                Op::Protocol(protocol) => {
+                    let format = [u8::try_from(*protocol).unwrap_or(u8::MAX)];
+                    // A start replays the earlier protocols.
+                    let is_higher = meta.get("format")?.is_none_or(|stored| stored.value() < &format[..]);
+                    if *protocol >= PROTOCOL_AS_FORMAT && is_higher {
+                        meta.insert("format", &format[..])?;
+                    }
+                }
                 Op::Snapshot(of, ..) => {
                     let bytes = snapshots.next().expect("one per snapshot");
                     if of.last_log_id >= *snapshot_at {
@@ -557,7 +571,7 @@ fn answer(batch: Vec<Op>, snapshots: Vec<Arc<Vec<u8>>>, failed: Option<&str>) {
                 let bytes = snapshots.next().expect("one per snapshot");
                 let _ = done.send(result().map(|()| bytes));
             }
-            Op::Purge(_) | Op::Committed(_) => {}
+            Op::Purge(_) | Op::Committed(_) | Op::Protocol(_) => {}
         }
     }
 }

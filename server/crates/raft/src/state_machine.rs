@@ -149,6 +149,13 @@ impl StateMachine {
         MachineView(self.machine.clone())
     }
 
+    /// Tells the disk if this state, which is about to be published, has a new peer protocol.
+    fn note_protocol(&self, state: &ClusterState) {
+        if state.peer_version() > self.published.borrow().peer_version() {
+            self.disk.send(Op::Protocol(state.peer_version()));
+        }
+    }
+
     fn machine(&self) -> MutexGuard<'_, Machine> {
         self.machine.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -192,6 +199,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let replies = entries.into_iter().map(|entry| machine.apply(entry)).collect();
         let (state, applied) = (machine.content.state.clone(), machine.applied);
         drop(machine);
+        self.note_protocol(&state);
         self.published.send_if_modified(|now| {
             let new = !Arc::ptr_eq(now, &state);
             *now = state;
@@ -217,6 +225,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let received = snapshot.into_inner();
         let failed = |error: &std::io::Error| StorageIOError::write_snapshot(Some(meta.signature()), error);
         let content = Content::decode(&received).map_err(|why| failed(&std::io::Error::other(why)))?;
+        self.note_protocol(&content.state);
         let source = SnapshotSource::Received(received);
         let written = self.disk.write(|done| Op::Snapshot(meta.clone(), source, done)).await;
         let bytes = written.map_err(|error| failed(&error))?;

@@ -1,14 +1,15 @@
-//! Files that are older than the process that opens them expects.
+//! Files that are older or newer than the process that opens them expects.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use carousel_cluster::config::{ConfigCommand, ConfigReply};
+use carousel_cluster::config::{ConfigCommand, ConfigReply, PEER_VERSION};
 use carousel_protocol::{Epoch, Incarnation, NodeId};
 use openraft::BasicNode;
+use redb::ReadableDatabase as _;
 
 use super::harness::*;
-use crate::disk::{Disk, Op, SnapshotSource};
+use crate::disk::{Disk, FILE, META, Op, OpenError, SnapshotSource};
 use crate::message::{Answer, Request, decode, encode};
 use crate::types::{LeaderId, LogId, Membership, SnapshotMeta, Vote};
 use crate::{Proposal, ProposalId, ProposeError};
@@ -74,4 +75,39 @@ async fn a_restored_lone_voter_leads_only_with_the_longer_log_of_its_learner() {
     let nodes = start_all(&places).await;
     assert_eq!(nodes[1].take_epoch().await, last + 1);
     stop_all(nodes).await;
+}
+
+fn stored_format(place: &Place) -> u16 {
+    let database = redb::Database::open(place.dir.path().join("config").join(FILE)).unwrap();
+    let meta = database.begin_read().unwrap().open_table(META).unwrap();
+    meta.get("format").unwrap().unwrap().value()[0].into()
+}
+
+#[tokio::test]
+async fn the_format_rises_with_the_peer_protocol_and_a_newer_one_is_no_damage() {
+    let place = Place::new(1);
+    let node = place.start().await;
+    node.group.create(create_command(std::slice::from_ref(&place)), PATIENCE).await.unwrap();
+    node.propose(ConfigCommand::RaisePeerVersion(7)).await;
+    node.stop().await;
+    assert_eq!(stored_format(&place), 1, "there is a way back to version 0.3.0");
+
+    let node = place.start().await;
+    node.propose(ConfigCommand::RaisePeerVersion(PEER_VERSION)).await;
+    node.stop().await;
+    assert_eq!(stored_format(&place), PEER_VERSION);
+
+    let dir = place.dir.path().join("config");
+    let (disk, _) = Disk::open(&dir).await.unwrap();
+    disk.send(Op::Protocol(PEER_VERSION + 1));
+    disk.send(Op::Protocol(PEER_VERSION));
+    let thread = disk.take_thread().unwrap();
+    drop(disk);
+    thread.join().unwrap();
+    let error = Disk::open(&dir).await.err().unwrap();
+    assert!(
+        matches!(error, OpenError::Format { found, .. } if u16::from(found) == PEER_VERSION + 1),
+        "{error}"
+    );
+    assert!(error.is_final() && error.damaged_file().is_none());
 }

@@ -1,0 +1,83 @@
+"""A rolling upgrade of a standalone cluster under load, from the build in CAROUSEL_BEFORE_DIR to this one.
+
+That build must speak peer protocol 7 or later. pytest collects this file only when it is named: `.ci/long upgrade`.
+"""
+
+import pytest
+
+import harness
+from ledger import Ledger
+from ports import Client, Error, ask
+from upgrade import BEFORE, CURRENT, newest_protocol, start, upgrade_note
+from upgrade_proxy import await_newest_protocol, old_admin
+
+KEYS = harness.size(20_000, 300_000)
+
+
+@pytest.fixture
+def cluster(tmp_path, stop_servers):
+    cluster = harness.Cluster(tmp_path)
+    for port in harness.free_ports(3):
+        cluster.nodes.append(start(harness.carousel(tmp_path, port, lease_ms=harness.SHORT_LEASE_MS), BEFORE))
+    old_admin(cluster.nodes[0], "create", "--standalone", *(node.address for node in cluster.nodes))
+    cluster.settled()
+    return cluster
+
+
+def move_between_databases(node):
+    with Client(node.port) as client:
+        return client.pipeline(["SELECT", 2], ["SET", "moved", 1], ["MOVE", "moved", 3])[-1]
+
+
+def test_a_standalone_cluster_is_upgraded_and_then_sharded_under_load(cluster):
+    first, second, third = cluster.nodes
+    old_protocol = newest_protocol(first)
+    old_admin(first, "load", "--fill", "--keys", KEYS)
+    steps = [
+        (first, first.stop, CURRENT),
+        # There is a way back while an older member remains.
+        (first, first.stop, BEFORE),
+        (first, first.stop, CURRENT),
+        (second, second.kill, CURRENT),
+        (third, third.stop, CURRENT),
+    ]
+    # Each node is the primary of one of these databases.
+    with Ledger([node.port for node in cluster.nodes], (0, 1, 2)) as ledger:
+        for node, end, build in steps:
+            if node is third:
+                assert f"still uses peer protocol {old_protocol}" in upgrade_note(cluster, first)
+                assert isinstance(move_between_databases(first), Error)
+            end()
+            ledger.await_writes()
+            start(node, build)
+            cluster.settled(balanced=True, seconds=120)
+        await_newest_protocol(cluster)
+        assert move_between_databases(first) == 1
+        ledger.take_errors()
+        cluster.admin("database", "shard", 0)
+        assert ledger.take_errors() == []
+    ledger.check(second.port)
+    cluster.admin("load", "--verify", "--keys", KEYS)
+    cluster.admin("check", "--deep")
+    for node in cluster.nodes:
+        assert "does not decode" not in node.log_path.read_text()
+
+
+def test_the_older_build_refuses_upgraded_directories_and_leaves_them_whole(cluster):
+    first = cluster.nodes[0]
+    assert ask(first.port, "SET", "kept", "yes") == "OK"
+    for node in cluster.nodes:
+        node.stop()
+        start(node, CURRENT)
+        cluster.settled(balanced=True)
+    await_newest_protocol(cluster)
+    cluster.admin("database", "shard", 0)
+    cluster.stop()
+    for node in cluster.nodes:
+        node.argv[0] = str(BEFORE / "carousel-server")
+        status, said = node.refuses_to_start()
+        assert status == 78 and "raft.redb has format" in said, said
+    for node in cluster.nodes:
+        start(node, CURRENT)
+    cluster.settled()
+    assert ask(first.port, "GET", "kept") == "yes"

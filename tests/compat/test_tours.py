@@ -14,7 +14,7 @@ import harness
 
 ROOT = Path(__file__).parents[2]
 #: The pages' loads, scaled down for an unoptimised build on a busy machine.
-SMALLER = {"--keys 1000000": "--keys 2000", "--rate 5000": "--rate 200", "--duration 1m": "--duration 3s"}
+SMALLER = {"--keys 1000000": "--keys 2000", "--rate 5000": "--rate 200", "--duration 2m": "--duration 3s"}
 #: A playground's ports above its first: client, proxy, console, Sentinel and peer ports of four nodes.
 OFFSETS = [0, 200, 400, 600]
 #: What differs between two runs: paths, ids, and numbers with their units. An address does not.

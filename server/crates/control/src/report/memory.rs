@@ -49,8 +49,8 @@ impl Control {
         let addresses: Vec<_> = join_all(asked).await.into_iter().flatten().collect();
         (!addresses.is_empty()).then(|| {
             format!(
-                "The memory of {} is full, and nothing can be evicted, so writes to slots with a copy there get OOM. Delete keys, \
-                 raise maxmemory, or add nodes.",
+                "The memory of {} is at least {FULL_PERCENT} % full, and nothing can be evicted. At the limit, writes to slots with a copy \
+                 there get OOM. Delete keys, raise maxmemory, or spread sharded databases over more nodes.",
                 addresses.join(", ")
             )
         })

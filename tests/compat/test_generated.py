@@ -156,10 +156,12 @@ class Play:
         if name in ("MULTI",) and is_ok:
             self.queued[request.connection] = []
         elif name in ("EXEC", "DISCARD", "RESET"):
+            has_results = name == "EXEC" and queue and isinstance(ours[1], list) and isinstance(theirs[1], list)
+            # Before the queue is cleared, because a scan in a transaction is compared only by its shape.
+            same = has_results and len(ours[1]) == len(theirs[1]) == len(queue) and all(map(self.is_same, queue, ours[1], theirs[1]))
             self.queued[request.connection] = None
-            if name == "EXEC" and queue and isinstance(ours[1], list) and isinstance(theirs[1], list):
-                same = len(ours[1]) == len(theirs[1]) == len(queue)
-                return same and all(map(self.is_same, queue, ours[1], theirs[1]))
+            if has_results:
+                return same
         elif queue is not None and ours == ("+", b"QUEUED"):
             queue.append(request)
         return self.is_same(request, ours, theirs)

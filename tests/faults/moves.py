@@ -139,8 +139,8 @@ async def begin(cluster: Cluster, words: list[str]) -> Any:
             reply = json.loads(out)
             plans.append(reply.get("plan", reply))
             return None
-        # A busy machine can cause a failover at any time.
-        assert " down: " in error or "being recovered" in error, error
+        # A busy machine can cause a failover at any time, and the last victim may still be getting its slots back.
+        assert any(reason in error for reason in (" down: ", "being recovered", "plan again")), error
         return error
 
     await eventually("the move begins", refusal)

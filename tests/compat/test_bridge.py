@@ -38,6 +38,7 @@ def three_nodes(directory):
     return harness.Cluster(directory, proxy=True, lease_ms=harness.SHORT_LEASE_MS).create(3)
 
 
+@pytest.mark.long
 def test_redis_and_valkey_follow_through_a_restart_a_kill_and_a_rebalance(tmp_path):
     cluster = three_nodes(tmp_path)
     cluster.admin("database", "unshard", 1)

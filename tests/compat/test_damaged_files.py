@@ -188,7 +188,7 @@ def test_damage_at_any_offset_loses_nothing(tmp_path, rng, seed):
         assert_recovers(nodes, victim, data)
 
 
-@pytest.mark.parametrize(("harm", "ending"), combinations(HARMS, ENDINGS, quick=["flip-kill"]))
+@pytest.mark.parametrize(("harm", "ending"), combinations(HARMS, ENDINGS, quick=[]))
 def test_a_damaged_small_file_is_harmless_or_stops_the_start(tmp_path, rng, harm, ending):
     nodes = form(prepare(tmp_path))
     data = populate(nodes)

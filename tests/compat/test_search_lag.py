@@ -89,7 +89,8 @@ def test_a_write_and_a_lookup_pass_a_slow_query(tmp_path):
     node.kill()
 
 
-@pytest.mark.parametrize("count", [5_000, pytest.param(100_000, marks=[pytest.mark.long, pytest.mark.alone])])
+@pytest.mark.long
+@pytest.mark.parametrize("count", [5_000, pytest.param(100_000, marks=pytest.mark.alone)])
 def test_no_query_fails_or_misses_through_a_rolling_restart_and_a_rebalance(tmp_path, count):
     cluster = harness.Cluster(tmp_path, proxy=True).create(3)
     nodes = list(cluster.nodes)

@@ -63,7 +63,7 @@ class Geo(Family):
         words = {arg.upper() for arg in request.args}
         if not isinstance(reply[1], list):
             return reply
-        # Another key has stored distances, which decode to nearly one position. Places at the same distance have no defined order.
+        # Other keys have stored distances, which decode to nearly one position. Ties have no defined order.
         has_ties = words & {b"ASC", b"DESC", b"COUNT"} and request.args[1] not in (b"g0", b"g1")
         if b"ANY" in words or has_ties:
             return reply[0], [("any", b"")] * len(reply[1])

@@ -155,16 +155,18 @@ def test_the_memory_of_an_index_counts_towards_maxmemory(tmp_path):
     client.config_set("maxmemory", "19mb")
     assert client.set("more", 1)
 
-    def is_full():
-        return isinstance(client.pipeline(transaction=False).set("more", 1).execute(False)[0], redis.OutOfMemoryError)
+    def refusals():
+        """Which of these writes are refused. They go to all shards, because each notices a change at its own tick."""
+        for number in range(32):
+            pipeline.set(f"more:{number}", 1)
+        return [isinstance(reply, redis.OutOfMemoryError) for reply in pipeline.execute(raise_on_error=False)]
 
     run(client, "FT.CREATE i SCHEMA t TEXT")
-    # Each shard publishes its memory with a delay, so they disagree while the growing index crosses the limit.
     eventually("the index is built", lambda: client.ft("i").info()["num_docs"] == 2000)
-    eventually("writes are refused", is_full)
+    eventually("all writes are refused", lambda: all(refusals()))
     assert "maxmemory" in refusal(client, "FT.CREATE other SCHEMA t TAG")
     run(client, "FT.DROPINDEX i")
-    eventually("writes are accepted", lambda: not is_full())
+    eventually("all writes are accepted", lambda: not any(refusals()))
 
     # The whole index takes 25 MiB. The share of the keys that stay varies from a third to most of them.
     client.config_set("maxmemory", "24mb")

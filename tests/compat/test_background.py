@@ -2,6 +2,7 @@
 
 import contextlib
 import re
+import time
 
 import harness
 from deployment import primary_of
@@ -79,9 +80,12 @@ def test_a_move_gives_way_to_the_clients_of_other_nodes():
         cluster.create(3, "--standalone")
         primary, entry = primary_of(cluster), cluster.add()
         harness.run_tool(f"redis-benchmark -p {entry.port} -t set -r {10**9} -n 200000 -P 100 -c 2 -q".split())
-        argv = ["redis-cli", "-p", entry.port, "-r", 50_000, "-i", 0.001, "GET", "key"]
-        with harness.Process("reader", 0, entry.directory.parent / "reader", argv) as reader:
-            reader.spawn()
+        # On a busy machine, one request at a time would be fewer than the 60 a second that count as clients.
+        argv = ["redis-benchmark", "-p", entry.port, "-t", "get", "-c", 8, "-P", 64, "-n", 10**8, "-q"]
+        with harness.Process("readers", 0, entry.directory.parent / "readers", argv) as readers:
+            readers.spawn()
+            # The writes above count as clients for up to a second.
+            time.sleep(1.2)
             ask(entry.port, "CAROUSEL", "REMOVENODE", primary.address)
             eventually("the pace", lambda: cluster.status(entry).get("move_pace", {}).get("limited_by") == "clients")
 

@@ -58,7 +58,10 @@ def scan(node):
 
 @contextmanager
 def half_sharded(directory, node):
-    """Stops `database shard 0` after its first pieces, by a session that cannot move. Yields the command."""
+    """Stops `database shard 0` after its first pieces, by a session that cannot move. Yields the command.
+
+    The database must have several pieces, so it needs KEYS keys.
+    """
     with Client(node.port) as client:
         session = client.call("CO.OPEN", LATE, 600_000)
         with Program(directory, node, "database", "shard", 0) as command:
@@ -119,7 +122,7 @@ def test_a_mixed_database_serves_and_its_change_shows_itself_and_is_cancelled(tm
 
 
 def test_a_cancel_is_refused_without_room_and_can_be_taken_back(tmp_path):
-    node = standalone(tmp_path, 1, keys=1_000).nodes[0]
+    node = standalone(tmp_path, 1).nodes[0]
     with half_sharded(tmp_path, node) as command:
         assert ask(node.port, "CONFIG", "SET", "maxmemory", "1mb") == "OK"
         assert "Nothing was changed" in refusal(node, "database", "cancel")
@@ -129,11 +132,11 @@ def test_a_cancel_is_refused_without_room_and_can_be_taken_back(tmp_path):
             command.release()
             assert cancel.says("was resumed").child.wait(timeout=60) == 1
         assert command.says("database 0 is sharded").child.wait(timeout=60) == 0
-    assert len(scan(node)) == 1_000
+    assert len(scan(node)) == KEYS
 
 
 def test_flushdb_empties_a_mixed_database(tmp_path):
-    node = standalone(tmp_path, 2, keys=600).nodes[0]
+    node = standalone(tmp_path, 2).nodes[0]
     with half_sharded(tmp_path, node) as command:
         assert ask(node.port, "FLUSHDB") == "OK"
         assert ask(node.port, "KEYS", "*") == []
@@ -143,18 +146,20 @@ def test_flushdb_empties_a_mixed_database(tmp_path):
 
 
 def test_a_command_fails_without_progress_and_the_change_goes_on_after_a_restart(tmp_path, monkeypatch):
+    # A release build ignores this, and waits for 60 s.
     monkeypatch.setenv("CAROUSEL_PLANTED_STALL_SECONDS", "5")
-    cluster = standalone(tmp_path, keys=600)
+    cluster = standalone(tmp_path)
     node = cluster.nodes[0]
     with half_sharded(tmp_path, node) as command:
-        assert command.says("no progress for 5 s: open sessions").child.wait(timeout=60) == 1
+        assert command.child.wait(timeout=120) == 1
+        assert re.search(r"no progress for (5|60) s: open sessions", command.output())
     cluster.stop()
     harness.start_all(cluster.nodes)
     cluster.settled()
-    assert len(scan(node)) == 600
+    assert len(scan(node)) == KEYS
     eventually("the session is closed", lambda: ask(node.port, "CO.CLOSE", LATE, command.session) in (0, 1))
     eventually("the change ends", lambda: "mode_change" not in report(node, "database", "list"))
-    assert (databases(node)[0]["mode"], len(scan(node))) == ("sharded", 600)
+    assert (databases(node)[0]["mode"], len(scan(node))) == ("sharded", KEYS)
 
 
 @pytest.mark.long
@@ -180,7 +185,7 @@ def test_a_change_does_not_end_while_a_replica_may_have_strays(tmp_path, monkeyp
 
 def test_a_cursor_of_a_lone_node_misses_no_key_of_a_mixed_database(tmp_path):
     node = harness.carousel(tmp_path, shards=3, proxy=True).start()
-    names = {f"key:{n}" for n in range(600)}
+    names = {f"key:{n}" for n in range(KEYS)}
     with Client(node.port) as client:
         assert set(client.pipeline(*(["SET", name, VALUE] for name in names))) == {"OK"}
         cursor, found = client.call("SCAN", 0, "COUNT", 100)

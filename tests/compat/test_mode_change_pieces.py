@@ -62,7 +62,7 @@ def half_sharded(directory, node):
 
     The database must have several pieces, so it needs KEYS keys.
     """
-    with Client(node.port) as client:
+    with Client(node.proxy_port) as client:
         session = client.call("CO.OPEN", LATE, 600_000)
         with Program(directory, node, "database", "shard", 0) as command:
             while client.call("CLIENT", "FORWARD", "SLOT") is not None:

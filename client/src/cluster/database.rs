@@ -18,6 +18,8 @@ pub(super) enum Mode {
     Unknown,
     Sharded,
     Unsharded(SlotId),
+    /// It is changing its mode, and only a node that relays requests serves it.
+    Mixed,
 }
 
 /// A node's answers on a [`Session::Layout`] connection.
@@ -46,7 +48,11 @@ impl ClusterClient {
         let home = connection.request(&[b"CLIENT", b"FORWARD", b"SLOT"]);
         let (slots, home) = tokio::try_join!(slots, home).map_err(|error| error.to_string())?;
         let mode = match home {
-            Reply::Null => Mode::Sharded,
+            Reply::Null => match connection.request(&[b"CLIENT", b"FORWARD", b"MODE"]).await {
+                Ok(mode) if mode.as_str() == Some("mixed") => Mode::Mixed,
+                Ok(_) => Mode::Sharded,
+                Err(error) => return Err(error.to_string()),
+            },
             Reply::Integer(slot) => {
                 u16::try_from(slot).ok().and_then(SlotId::new).map_or(Mode::Unknown, Mode::Unsharded)
             }
@@ -72,13 +78,13 @@ impl ClusterClient {
         number.is_some_and(|(number, _)| number.parse() == Ok(self.shared.database))
     }
 
-    /// Fetches the database's slot after such a refusal by `from`. Returns whether it is known now.
+    /// Fetches the database's mode after such a refusal by `from`. Returns whether requests ask to be relayed now.
     pub(super) async fn find_home(&self, from: &Address, call: &Call<'_>) -> bool {
         self.shared.tracks_home.store(true, Ordering::Release);
         let left = call.retry.deadline.saturating_sub(call.started.elapsed());
         let refresh = self.refresh_over(Session::Control, Some(self.node_of(from)));
         // If this fails, the caller reports the refusal.
         let _ = tokio::time::timeout(left, refresh).await;
-        self.state().router.home().is_some()
+        self.state().needs_relay()
     }
 }

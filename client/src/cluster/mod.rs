@@ -69,6 +69,8 @@ struct Shared {
 #[derive(Debug)]
 struct State {
     router: Router,
+    /// The database is changing its mode.
+    is_mixed: bool,
     replicas: Replicas,
     /// When `replicas` was fetched.
     replicas_at: Option<Instant>,
@@ -87,6 +89,13 @@ struct Call<'a> {
     started: Instant,
     /// Differs between calls. Chooses connections and replicas.
     dice: u64,
+}
+
+impl State {
+    /// Whether a sharded cluster serves the database only to connections that ask for the relay.
+    fn needs_relay(&self) -> bool {
+        self.router.home().is_some() || self.is_mixed
+    }
 }
 
 impl ClusterClient {
@@ -116,6 +125,7 @@ impl ClusterClient {
         seeds[0] = seeds.iter().rev().fold(seeds[0].clone(), Address::with_access_of);
         let state = State {
             router: Router::new(seeds.clone()),
+            is_mixed: false,
             replicas: Replicas::default(),
             replicas_at: None,
             refresh_at: None,
@@ -350,9 +360,9 @@ impl ClusterClient {
                     (address, reply) => Ok((self.node_of(&address), reply)),
                 };
             }
-            let (node, has_shards, is_unsharded) = {
-                let router = &self.state().router;
-                (router.route(slot, dice).cloned(), router.has_shards(), router.home().is_some())
+            let (node, has_shards, is_relayed) = {
+                let state = self.state();
+                (state.router.route(slot, dice).cloned(), state.router.has_shards(), state.needs_relay())
             };
             let mut next = operation.route(call.started.elapsed(), node.as_ref());
             let pause: Duration = loop {
@@ -364,7 +374,7 @@ impl ClusterClient {
                 };
                 let outcome = self.ask_primary(&to, asking, &call, &operation).await;
                 if let Outcome::Replied(Reply::Error(text)) = &outcome
-                    && !is_unsharded
+                    && !is_relayed
                     && self.says_unsharded(text)
                     && Box::pin(self.find_home(&to, &call)).await
                 {
@@ -425,8 +435,7 @@ impl ClusterClient {
             return node.clone();
         }
         let mut state = self.state_mut();
-        let selection =
-            Selection { database: self.shared.database, is_unsharded: state.router.home().is_some() };
+        let selection = Selection { database: self.shared.database, needs_relay: state.needs_relay() };
         let new = || Arc::new(Node::new(address.clone().with_access_of(&self.shared.seeds[0]), selection));
         state.nodes.entry(address.clone()).or_insert_with(new).clone()
     }

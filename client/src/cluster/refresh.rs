@@ -251,12 +251,13 @@ impl ClusterClient {
 
     fn learn(&self, map: Map) {
         let mut state = self.state_mut();
-        let State { router, replicas, replicas_at, refresh_at, nodes } = &mut *state;
-        let was_unsharded = router.home().is_some();
+        let needed_relay = state.needs_relay();
+        let State { router, is_mixed, replicas, replicas_at, refresh_at, .. } = &mut *state;
         let fetched = match map {
             Map::Single(address) => {
                 router.set_single(address);
                 router.set_home(None);
+                *is_mixed = false;
                 *refresh_at = None;
                 Some(Replicas::default())
             }
@@ -265,13 +266,16 @@ impl ClusterClient {
                 router.learn_shards(shards);
                 match mode {
                     Mode::Unknown => {}
-                    Mode::Sharded => router.set_home(None),
+                    Mode::Sharded | Mode::Mixed => router.set_home(None),
                     Mode::Unsharded(home) => {
                         router.set_home(Some(home));
                         self.shared.tracks_home.store(true, Ordering::Release);
                     }
                 }
-                let is_relayed = is_standalone || router.home().is_some();
+                if !matches!(mode, Mode::Unknown) {
+                    *is_mixed = matches!(mode, Mode::Mixed);
+                }
+                let is_relayed = is_standalone || router.home().is_some() || *is_mixed;
                 *refresh_at =
                     Some(Instant::now() + if is_relayed { RELAYED_MAP_AGE_MAX } else { MAP_AGE_MAX });
                 replicas
@@ -280,10 +284,11 @@ impl ClusterClient {
         if let Some(fetched) = fetched {
             (*replicas, *replicas_at) = (fetched, Some(Instant::now()));
         }
-        if router.home().is_some() != was_unsharded {
+        if state.needs_relay() != needed_relay {
             // Their connections were set up for the other mode.
-            nodes.clear();
+            state.nodes.clear();
         }
+        let State { router, replicas, nodes, .. } = &mut *state;
         // Requests in flight keep their connection open until they are answered.
         nodes.retain(|address, _| {
             [router.nodes(), router.whole_nodes(), replicas.nodes()]

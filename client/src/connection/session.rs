@@ -29,7 +29,7 @@ pub(crate) enum Session {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Selection {
     pub(crate) database: u16,
-    pub(crate) is_unsharded: bool,
+    pub(crate) needs_relay: bool,
 }
 
 /// Why a connection cannot be used.
@@ -65,7 +65,7 @@ impl Session {
                 Self::Layout => return set(&[b"CLIENT", b"FORWARD", b"CLUSTER"]).await,
                 Self::Control => {}
                 // A node of 0.3.0 refuses this, and serves the database anyway if its cluster is standalone.
-                _ if selection.is_unsharded => _ = set(&[b"CLIENT", b"FORWARD", b"ALL"]).await,
+                _ if selection.needs_relay => _ = set(&[b"CLIENT", b"FORWARD", b"ALL"]).await,
                 _ => {}
             }
             Ok(())

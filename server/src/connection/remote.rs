@@ -133,21 +133,22 @@ impl Connection {
         is_done
     }
 
-    /// Refuses a command on keys of an unsharded database, unless the client has sent `CLIENT FORWARD ON`.
+    /// Refuses a command on keys of an unsharded or mixed database, unless the client has sent `CLIENT FORWARD ON`.
     #[cold]
     pub(super) fn run_unsharded_on_client_port(
         &mut self,
         spec: &'static CommandSpec,
+        slot: Option<SlotId>,
         argv: Argv<'_>,
     ) -> Flow {
-        match route(spec, argv, None, Caller { database: self.database, ..self.caller() }, &self.view) {
-            Plan::Data(Target::One(_, Scope::Slot, home))
+        match route(spec, argv, slot, Caller { database: self.database, ..self.caller() }, &self.view) {
+            Plan::Data(Target::One(_, Scope::Slot, slot))
                 if self.session.forwards && !self.multi.is_open() =>
             {
                 if self.session.write_quorum.is_some() {
                     self.admit_write_quorum(spec)?;
                 }
-                self.run_remote(self.handle.now(), Remote::Slot(home), spec, argv)
+                self.run_remote(self.handle.now(), Remote::Slot(slot), spec, argv)
             }
             _ => refused(needs_proxy_port(self.database)),
         }

@@ -130,7 +130,7 @@ impl Connection {
             plan
         };
         if !self.database.is_sharded() && !self.session.is_proxy() && uses_database(spec, slot) {
-            return self.run_unsharded_on_client_port(spec, argv);
+            return self.run_unsharded_on_client_port(spec, slot, argv);
         }
         if self.handle.is_in_cluster() && !self.session.is_proxy() && may_write(spec) {
             self.written.note(slot);

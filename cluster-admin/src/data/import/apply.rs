@@ -323,7 +323,7 @@ impl Applier {
         for database in
             destination.databases().await?.into_keys().filter(|one| only.is_none_or(|only| only == *one))
         {
-            let mut scan = KeyScan::new(&self.pipeline, database);
+            let mut scan = KeyScan::new(&self.pipeline, database).await;
             while let Some(keys) = scan.next(&mut self.pipeline).await? {
                 let mut batch = Batch::default();
                 let own =

@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 
 use anyhow::{Context, Result, anyhow, bail};
 use carousel_client::Reply;
+use carousel_protocol::admin::Databases;
 use carousel_store::rdb;
 use carousel_store::rdb::file::Record;
 use serde::Serialize;
@@ -233,8 +234,9 @@ impl<'a> Verifier<'a> {
         self.compare_chunk().await?;
         let destination = &self.import.destination;
         let mut others = 0u64;
+        let modes_before = destination.modes().await?;
         for database in destination.databases().await?.into_keys() {
-            let mut scan = KeyScan::new(&self.pipeline, database);
+            let mut scan = KeyScan::new(&self.pipeline, database).await;
             while let Some(keys) = scan.next(&mut self.pipeline).await? {
                 let (known, extra): (Vec<_>, Vec<_>) =
                     keys.iter().partition(|key| self.seen.may_contain(database, key));
@@ -249,8 +251,10 @@ impl<'a> Verifier<'a> {
                 }
             }
         }
-        // The filter takes a few further keys for the source's. The count shows them.
-        if let unnamed @ 1.. = others.saturating_sub(self.found) {
+        // The filter takes a few further keys for the source's. The count shows them, unless the scan has repeated keys.
+        if let unnamed @ 1.. = others.saturating_sub(self.found)
+            && is_same_layout(&modes_before, &destination.modes().await?)
+        {
             self.result.different += unnamed;
             self.import.note(format!(
                 "only the target has {} whose names are not known",
@@ -312,4 +316,10 @@ fn difference(
             Some(format!("its expiry is {} in the source and {} in the target", show(wanted), show(found)))
         }
     }
+}
+
+/// Whether no database was changing its mode between two listings.
+fn is_same_layout(before: &Databases, after: &Databases) -> bool {
+    let homes = |all: &Databases| all.databases.iter().map(|one| one.slot).collect::<Vec<_>>();
+    before.mode_change.is_none() && after.mode_change.is_none() && homes(before) == homes(after)
 }

@@ -8,6 +8,7 @@ use anyhow::{Result, anyhow, bail};
 use carousel_client::feed::Link;
 use carousel_client::{Address, Reply};
 use carousel_protocol::SlotId;
+use carousel_protocol::admin::Databases;
 use carousel_protocol::feed::Sources;
 use futures::future::join_all;
 
@@ -234,6 +235,20 @@ impl Destination {
     /// What the target says of its members and databases. `None` if its version or the user's permissions do not allow that.
     pub async fn sources(&self) -> Option<Sources> {
         Link::new(self.seed().node.clone(), &self.seed().connect_options()).sources().await.ok()
+    }
+
+    /// The modes of the databases. Empty on a lone node, and if the target's version or the user's permissions do not tell them.
+    ///
+    /// # Errors
+    /// The target stays unreachable.
+    pub async fn modes(&self) -> Result<Databases> {
+        let reply = self.call(&[b"CAROUSEL", b"DATABASE"]).await?;
+        Ok(reply.as_bytes().and_then(|json| serde_json::from_slice(json).ok()).unwrap_or_default())
+    }
+
+    /// Whether the version of every primary knows this argument of `CLIENT FORWARD`.
+    pub(super) async fn knows_forwarding(&self, argument: &[u8]) -> bool {
+        self.on_each_primary(&[b"CLIENT", b"FORWARD", argument]).await.is_ok()
     }
 
     /// Each member's reply to `INFO server`, also of those that lead no slot. Empty on a lone node, and without [`Self::sources`].

@@ -8,7 +8,8 @@ use super::batch::Batch;
 use super::pipeline::{Outcome, Pipeline};
 use crate::connect::wire::scan_page;
 
-/// A scan that returns every key that exists from its start to its end, also while slots move.
+/// A scan that returns every key that exists from its start to its end, also while slots move or the database changes its
+/// mode. During such a change it may return a key twice.
 pub struct KeyScan {
     database: u64,
     /// `None` at the end.
@@ -16,19 +17,28 @@ pub struct KeyScan {
     command: &'static [u8],
     /// Routes the requests. Without it, the cursor does.
     slot: Option<SlotId>,
+    /// Takes the requests in the place of the caller's pipeline.
+    relayed: Option<Pipeline>,
 }
 
 impl KeyScan {
     /// A scan at its start.
-    pub fn new(pipeline: &Pipeline, database: u64) -> Self {
-        // A lone node may have its cluster commands switched off.
-        let command: &[u8] = if pipeline.destination.is_lone() { b"SCAN" } else { b"CLUSTERSCAN" };
-        Self { database, cursor: Some(b"0".to_vec()), command, slot: None }
+    pub async fn new(pipeline: &Pipeline, database: u64) -> Self {
+        let destination = &pipeline.destination;
+        let at_one_node = Self::of_primary(SlotId::new(0).expect("the first slot"), database);
+        if destination.knows_forwarding(b"ALL").await {
+            Self { relayed: Some(Pipeline::relayed(destination)), ..at_one_node }
+        } else if destination.is_lone() {
+            // It may have its cluster commands switched off.
+            at_one_node
+        } else {
+            Self { command: b"CLUSTERSCAN", slot: None, ..at_one_node }
+        }
     }
 
     /// A scan of only the node that is the primary of `slot`, for a target without `CLUSTERSCAN`. It may miss keys that move.
     pub fn of_primary(slot: SlotId, database: u64) -> Self {
-        Self { database, cursor: Some(b"0".to_vec()), command: b"SCAN", slot: Some(slot) }
+        Self { database, cursor: Some(b"0".to_vec()), command: b"SCAN", slot: Some(slot), relayed: None }
     }
 
     /// The next keys, which may be none. `None` after the last.
@@ -40,7 +50,7 @@ impl KeyScan {
         let mut batch = Batch::default();
         let slot = self.slot.unwrap_or_else(|| key_slot(&cursor));
         batch.push_to_slot(self.database, slot, &[self.command, &cursor, b"COUNT", b"1000"]);
-        let reply = match pipeline.send(&batch).await?.pop() {
+        let reply = match self.relayed.as_mut().unwrap_or(pipeline).send(&batch).await?.pop() {
             Some(Outcome::Reply(reply)) => reply,
             _ => Reply::Null,
         };

@@ -37,6 +37,8 @@ impl Outcome {
 pub struct Pipeline {
     pub(super) destination: Destination,
     links: Vec<Link>,
+    /// The nodes answer as one server.
+    is_relayed: bool,
     /// Why the last connection failed.
     fault: String,
 }
@@ -75,7 +77,12 @@ impl From<anyhow::Error> for LinkError {
 impl Pipeline {
     /// Connects when it has something to send.
     pub fn new(destination: &Destination) -> Self {
-        Self { destination: destination.clone(), links: Vec::new(), fault: String::new() }
+        Self { destination: destination.clone(), links: Vec::new(), is_relayed: false, fault: String::new() }
+    }
+
+    /// A pipeline on which each node answers for the whole cluster.
+    pub(super) fn relayed(destination: &Destination) -> Self {
+        Self { is_relayed: true, ..Self::new(destination) }
     }
 
     /// Sends each request once, and returns the outcomes in the order of the batch.
@@ -136,7 +143,8 @@ impl Pipeline {
             outcomes[index] = Outcome::Lost;
         }
         let destination = &self.destination;
-        let results = join_all(self.links.iter_mut().map(|link| link.run(destination, batch))).await;
+        let runs = self.links.iter_mut().map(|link| link.run(destination, batch, self.is_relayed));
+        let results = join_all(runs).await;
         let mut fatal = None;
         for (link, result) in self.links.iter_mut().zip(results) {
             let mut result = result;
@@ -188,14 +196,23 @@ fn redirection(error: &str) -> Option<(Address, bool)> {
 }
 
 impl Link {
-    async fn run(&mut self, destination: &Destination, batch: &Batch) -> Result<(), LinkError> {
+    async fn run(
+        &mut self,
+        destination: &Destination,
+        batch: &Batch,
+        is_relayed: bool,
+    ) -> Result<(), LinkError> {
         let Some(database_max) = self.queue.iter().map(|(index, _)| batch.requests[*index].database).max()
         else {
             return Ok(());
         };
         if self.session.is_none() {
             let mut session = Box::pin(self.open(destination)).await?;
-            if destination.product() == Product::Carousel {
+            if is_relayed {
+                if let Reply::Error(text) = session.wire.call(&[b"CLIENT", b"FORWARD", b"ALL"]).await? {
+                    return Err(LinkError::Fatal(format!("refuses CLIENT FORWARD ALL: {text}")));
+                }
+            } else if destination.product() == Product::Carousel {
                 // For unsharded databases. A version that refuses this has none.
                 session.wire.call(&[b"CLIENT", b"FORWARD", b"ON"]).await?;
             }

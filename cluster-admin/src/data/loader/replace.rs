@@ -51,8 +51,9 @@ impl Destination {
     /// Whether the target has neither keys nor function libraries. Deletes nothing.
     ///
     /// # Errors
-    /// It has some, and `may_replace` is false or the target would refuse a step of the replacement.
+    /// It has some, and `may_replace` is false or the target would refuse a step of the replacement. Or as [`Self::check_takes_keys`].
     pub async fn check_empty(&self, may_replace: bool) -> Result<bool> {
+        self.check_takes_keys().await?;
         let held = self.holdings().await?;
         if held.is_empty() {
             return Ok(true);
@@ -73,6 +74,18 @@ impl Destination {
             );
         }
         self.check_allowed(&NEEDED).await.map(|()| false)
+    }
+
+    /// # Errors
+    /// A database is changing its mode, and a node of version 0.4.0 would refuse its keys.
+    pub async fn check_takes_keys(&self) -> Result<()> {
+        if self.modes().await?.mode_change.is_some() && !self.knows_forwarding(b"MODE").await {
+            bail!(
+                "a database of the target is changing its mode, and nodes of version 0.4.0 cannot be loaded meanwhile. Nothing was \
+                 changed. Wait for the end, or run `cluster-admin database cancel`"
+            );
+        }
+        Ok(())
     }
 
     /// Finds out whether each primary allows the commands of these requests. It queues them in a transaction that it never

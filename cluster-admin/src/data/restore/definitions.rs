@@ -107,11 +107,12 @@ pub(super) async fn lost_modes(destination: &Destination, unsharded: Vec<u16>) -
     if unsharded.is_empty() {
         return Ok(Vec::new());
     }
-    let reply = destination.call(&[b"CAROUSEL", b"DATABASE"]).await?;
-    let all = reply.as_bytes().and_then(|json| serde_json::from_slice::<Databases>(json).ok());
-    let Databases { databases, notes, is_standalone, .. } = all.unwrap_or_default();
+    let Databases { databases, notes, is_standalone, mode_change, .. } = destination.modes().await?;
+    let changing = mode_change.map(|change| change.databases).unwrap_or_default();
     let is_served = is_standalone || has_proxy_port(destination).await?;
-    let lost = databases.into_iter().filter(|one| one.slot.is_none() && unsharded.contains(&one.number));
+    let lost = databases.into_iter().filter(|one| {
+        one.slot.is_none() && unsharded.contains(&one.number) && !changing.contains(&one.number)
+    });
     let note = |number| {
         let cure = match is_served {
             true => format!("To keep its mode, run `cluster-admin database unshard {number}`"),

@@ -73,6 +73,7 @@ impl RestoreArgs {
     /// As [`Destination::check_empty`], for what is to be restored.
     async fn check_empty(&self, destination: &Destination) -> Result<bool> {
         let Some(only) = self.database else { return destination.check_empty(self.replace).await };
+        destination.check_takes_keys().await?;
         match destination.databases().await?.get(&only.into()) {
             Some(&keys @ 1..) => bail!(
                 "database {only} of the target has {}. Nothing was written. To replace them, first restore into an \
@@ -162,12 +163,22 @@ async fn restore(target: &Target, args: &RestoreArgs, directory: &Path, started:
         .await
         .map_err(nothing_written)?;
     let is_empty = args.check_empty(&destination).await?;
+    if args.settings
+        && !manifest.unsharded_databases.is_empty()
+        && destination.modes().await?.mode_change.is_some()
+    {
+        bail!(
+            "--settings sets the modes of the databases, but a database of the target is changing its mode. Nothing was written. Wait \
+             for the end, run `cluster-admin database cancel`, or leave out --settings"
+        );
+    }
     if !is_empty {
         check_restorable(&destination, &manifest, args).await?;
     }
 
     let (evicted_before, run_id) = (destination.evicted_keys().await?, destination.lone_run_id().await?);
     let is_cleared = Cell::new(false);
+    let mode_error = Cell::new(None);
 
     let write = async {
         let mut notes = Vec::new();
@@ -189,7 +200,11 @@ async fn restore(target: &Target, args: &RestoreArgs, directory: &Path, started:
             return Err(error.context("cannot end the target's sessions"));
         }
         if settings.is_some() {
-            restore_modes(target, &destination, &manifest.unsharded_databases).await?;
+            match restore_modes(target, &destination, &manifest.unsharded_databases).await {
+                // The old keys are gone, so the new ones must come in any case.
+                Err(error) if !is_empty => mode_error.set(Some(error)),
+                result => result?,
+            }
         }
         let is_loaded =
             |number: &u16| args.includes((*number).into()) && manifest.contents.databases.contains(number);
@@ -253,6 +268,9 @@ async fn restore(target: &Target, args: &RestoreArgs, directory: &Path, started:
         notes.push(format!("{shown} has no keys in database {only}"));
     }
     format.warnings(&notes);
+    if let Some(error) = mode_error.take() {
+        return Err(error.context("the keys are restored, but not the modes of their databases"));
+    }
     format.json(&report(&manifest, Some(&tally)))?;
     Ok(if tally.refused == 0 && evicted == 0 { Verdict::Good } else { Verdict::Bad })
 }

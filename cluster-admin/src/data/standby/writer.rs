@@ -39,11 +39,6 @@ pub(super) async fn has_no_modes(standby: &Destination) -> Result<bool> {
 }
 
 /// The standby's databases. A lone node, or a user without the right, gets the default.
-async fn databases_of(standby: &Destination) -> Result<Databases> {
-    let reply = standby.call(&[b"CAROUSEL", b"DATABASE"]).await?;
-    Ok(reply.as_bytes().and_then(|json| serde_json::from_slice(json).ok()).unwrap_or_default())
-}
-
 /// What [`Writer::apply`] has reached.
 pub(super) enum Applied {
     Moment,
@@ -89,7 +84,7 @@ impl Writer {
         {
             note.moment_ms = None;
         }
-        let Databases { changes_online, mode_change, .. } = databases_of(&slots.destination).await?;
+        let Databases { changes_online, mode_change, .. } = slots.destination.modes().await?;
         let mut writer = Self {
             takes_layouts: changes_online,
             slots,

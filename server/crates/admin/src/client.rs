@@ -50,6 +50,13 @@ pub(super) fn client(
                 None => reply.null(),
             }
         }
+        "FORWARD" if argv.get(2).eq_ignore_ascii_case(b"MODE") => {
+            reply.simple(match node.map().state.databases.route(session.database) {
+                database if database.is_sharded() => "sharded",
+                database if database.home().is_some() => "unsharded",
+                _ => "mixed",
+            });
+        }
         "FORWARD" => match_word(argv.get(2), reply, &["ON", "OFF", "CLUSTER", "ALL"], |reply, word| {
             session.forwards = word != "OFF";
             match word {

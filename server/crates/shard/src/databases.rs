@@ -42,8 +42,9 @@ macro_rules! sharding_error {
 
 /// The error for a cluster client that uses an unsharded database.
 pub fn needs_proxy_port(database: Database) -> String {
+    let part = if database.mixed().is_some() { " in part while its mode changes" } else { "" };
     format!(
-        "ERR Database {database} is unsharded, so it is served only on the proxy port (proxy-port), or after 'cluster-admin mode standalone'"
+        "ERR Database {database} is unsharded{part}, so it is served only on the proxy port (proxy-port), or after 'cluster-admin mode standalone'"
     )
 }
 

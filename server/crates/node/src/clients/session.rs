@@ -227,9 +227,10 @@ impl Session {
     #[inline]
     pub fn push_before_reply(&self, spec: &CommandSpec, out: &mut Vec<u8>, start: usize) {
         use CommandId::{Hello, PUnsubscribe, Ping, Quit, Reset, SUnsubscribe, Unsubscribe};
+        // `CLIENT REPLY` mutes only the latter.
         if self.client.has_pushes()
-            && self.replies == Replies::On
-            && matches!(spec.id, Unsubscribe | PUnsubscribe | SUnsubscribe | Ping | Hello | Reset | Quit)
+            && (matches!(spec.id, Unsubscribe | PUnsubscribe | SUnsubscribe)
+                || self.replies == Replies::On && matches!(spec.id, Ping | Hello | Reset | Quit))
         {
             out.splice(start..start, self.client.take_messages());
         }

@@ -29,6 +29,15 @@ def move_between_databases(node):
         return client.pipeline(["SELECT", 2], ["SET", "moved", 1], ["MOVE", "moved", 3])[-1]
 
 
+def trim(node):
+    """From protocol 9 on, the records of this have ranges, which older nodes cannot decode."""
+    for database in (0, 1, 2):
+        with Client(node.port, database) as client:
+            client.call("ZADD", "trimmed", *(number for number in range(10) for _ in "sm"))
+            assert client.call("ZREMRANGEBYRANK", "trimmed", 1, -2) == 8
+    return ask(node.port, "ZRANGE", "trimmed", 0, -1)
+
+
 def test_a_standalone_cluster_is_upgraded_and_then_sharded_under_load(cluster):
     first, second, third = cluster.nodes
     old_protocol = newest_protocol(first)
@@ -46,7 +55,8 @@ def test_a_standalone_cluster_is_upgraded_and_then_sharded_under_load(cluster):
         for node, end, build in steps:
             if node is third:
                 assert f"still uses peer protocol {old_protocol}" in upgrade_note(cluster, first)
-                assert isinstance(move_between_databases(first), Error)
+                assert old_protocol >= 8 or isinstance(move_between_databases(first), Error)
+            assert trim(second) == ["0", "9"]
             end()
             ledger.await_writes()
             start(node, build)

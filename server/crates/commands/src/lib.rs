@@ -51,8 +51,8 @@ pub use effect::{
     ItemsIter, KeyPlace, KeyTracker, WeakDirtyFlag, append_payload, join_payloads, without_deleted_keys,
 };
 pub use effect::{
-    NewEntry, Row, Rows, RowsBuf, StreamChange, describe_changes, partial_copy_name, relocation_mark,
-    reserved_copy_name,
+    NewEntry, Row, Rows, RowsBuf, Scored, StreamChange, describe_changes, has_ranges, partial_copy_name,
+    relocation_mark, reserved_copy_name,
 };
 pub use error::{CommandError, OUT_OF_MEMORY};
 pub use event_classes::EventClasses;

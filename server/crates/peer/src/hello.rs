@@ -282,7 +282,7 @@ mod tests {
     fn every_version_of_this_build_is_accepted_and_no_other() {
         let hello = Hello::Rpc(RpcHello::new(NodeId([1; 20]), None));
         let accepted: Vec<_> =
-            (0..9).filter(|version| Hello::decode(&hello.encode_as(*version)).is_ok()).collect();
+            (0..VERSION + 2).filter(|version| Hello::decode(&hello.encode_as(*version)).is_ok()).collect();
         assert_eq!(accepted, Vec::from_iter(PEER_VERSION_MIN..=VERSION));
     }
 
@@ -291,8 +291,8 @@ mod tests {
         let good = Hello::Rpc(RpcHello::new(NodeId([1; 20]), None)).encode();
         assert_eq!(Hello::decode(b"G"), Err(HelloError::Magic));
         let mut version = good.clone();
-        version[4] = 9;
-        assert_eq!(Hello::decode(&version), Err(HelloError::Version { theirs: 9 }));
+        version[4] = 99;
+        assert_eq!(Hello::decode(&version), Err(HelloError::Version { theirs: 99 }));
         let mut length = good.clone();
         length[7] = 0xff;
         assert!(matches!(Hello::decode(&length), Err(HelloError::Length(_))));

@@ -81,6 +81,7 @@ impl Shard {
         }
         self.tables.coordination.pins_sessions = !state.supports(Feature::OnlineModeChange);
         self.config.standing = Membership::Member { state: state.clone(), incarnation };
+        self.refresh_recording();
         if has_new_modes {
             self.adopt_modes(&state.databases);
         }

@@ -212,6 +212,7 @@ impl Shard {
 
         let mut effects = EffectSink::new();
         effects.set_recording(options.log);
+        effects.allow_ranges(true);
         Self {
             config: ShardConfig::lone(options),
             slots: Slots::lone(&tables),

@@ -9,7 +9,7 @@
 //! A big collection is gone over item by item, over many steps, and the same rule holds within it:
 //!
 //! - A hash's fields, and the members of a set or of a sorted set, are walked in the order of their hashes. Whether an
-//!   item was given is seen by its name, so an effect is cut down to the items that were.
+//!   item was given is seen by its name, so an effect is cut down to the items that were. A range of scores is passed on as it is.
 //! - A list is walked from its head: the first `given` elements are there already. A splice among those is passed on,
 //!   one behind them is not, and of one that lies across, what concerns the given ones is: the elements that it brings
 //!   are given with it. `given` then counts what is there now.
@@ -408,6 +408,7 @@ impl Inside {
             | Effect::SetRemove { .. }
             | Effect::Score { .. }
             | Effect::Unscore { .. }
+            | Effect::UnscoreRange { .. }
             | Effect::Splice { .. }
             | Effect::Rename { .. } => {}
         }
@@ -465,6 +466,7 @@ impl Inside {
                     passed.push(database, &Effect::Unscore { key, members: members.items() });
                 }
             }
+            (ItemPosition::SortedSet(_), Effect::UnscoreRange { .. }) => passed.push(database, effect),
             (ItemPosition::List(before), Effect::Splice { index, removed, elements, .. }) => {
                 let added = elements.iter().count();
                 let index = usize::try_from(index).unwrap_or(usize::MAX).min(given.list_len);

@@ -33,6 +33,12 @@ enum Action {
         first: u16,
         count: u8,
     },
+    /// From one member with this score to another with a score so much higher.
+    UnscoreRange {
+        members: (u16, u16),
+        score: i8,
+        more: u8,
+    },
     /// `part` of 256: where in the list.
     Splice {
         part: u8,
@@ -96,6 +102,8 @@ fn action() -> impl Strategy<Value = Action> {
         3 => items().prop_map(|(first, count)| Action::SetRemove { first, count }),
         4 => (items(), any::<i8>()).prop_map(|((first, count), score)| Action::Score { first, count, score }),
         3 => items().prop_map(|(first, count)| Action::Unscore { first, count }),
+        3 => ((0..300u16, 0..300u16), any::<i8>(), prop_oneof![0..3u8, any::<u8>()])
+            .prop_map(|(members, score, more)| Action::UnscoreRange { members, score, more }),
         9 => (any::<u8>(), prop_oneof![4 => 0..8u8, 1 => any::<u8>()], 0..12u8)
             .prop_map(|(part, removed, added)| Action::Splice { part, removed, added }),
         2 => (1..12u8).prop_map(|added| Action::Append { added }),
@@ -228,6 +236,12 @@ impl Source {
             }
             Action::Unscore { first, count } => {
                 self.apply(database, Effect::Unscore { key, members: names(first, count).items() }, record);
+            }
+            Action::UnscoreRange { members, score, more } => {
+                let names = (item(members.0.into()), item(members.1.into()));
+                let first = carousel_commands::Scored::new(score.into(), &names.0);
+                let last = carousel_commands::Scored::new(f64::from(score) + f64::from(more), &names.1);
+                self.apply(database, Effect::UnscoreRange { key, first, last }, record);
             }
             Action::Splice { part, removed, added } => {
                 let elements = self.some(added.into());

@@ -8,7 +8,7 @@ use std::fmt;
 use super::{ClusterState, ConfigCommand, DatabaseChange};
 
 /// The newest peer protocol that this build speaks.
-pub const PEER_VERSION: u16 = 8;
+pub const PEER_VERSION: u16 = 9;
 /// The oldest one. A cluster that has stored no version uses it.
 pub const PEER_VERSION_MIN: u16 = 2;
 
@@ -85,6 +85,8 @@ pub enum Feature {
     OneServer,
     /// Changes of mode during which the databases take writes, and sessions that can move.
     OnlineModeChange,
+    /// Records that remove a range of a sorted set without naming its members.
+    RangeRemovals,
 }
 
 impl Feature {
@@ -118,6 +120,7 @@ impl Feature {
             | Self::OnlineModeChange
             | Self::ServerScope
             | Self::RelayedQuorum => 8,
+            Self::RangeRemovals => 9,
         }
     }
 
@@ -134,7 +137,7 @@ impl Feature {
             Self::Unsharded => "Unsharded databases",
             Self::Receipts => "Receipts",
             Self::Sentinel => "Sentinel ports",
-            Self::ProxyTracking => "Tracking clients on the proxy port",
+            Self::ProxyTracking => "Tracking clients whose requests are relayed",
             Self::ReadsAcross => "Reads of several slots in one step",
             Self::Feed => "Feeds, cuts and standbys",
             Self::Search => "Search indexes",
@@ -148,6 +151,7 @@ impl Feature {
             Self::Rewinds => "Rewinds of diverged copies",
             Self::ServerScope => "Commands under server-scope cluster",
             Self::OnlineModeChange => "Changes of mode in pieces",
+            Self::RangeRemovals => "Records of ranges",
             Self::NoFlush => "Sessions with NOFLUSH",
             Self::OneServer => "Ordered messages and tracking options across nodes",
             Self::RelayedQuorum => "Relayed writes with CLIENT QUORUM W",
@@ -254,7 +258,10 @@ impl ConfigCommand {
             Self::SetStandIns { .. } => Some(Feature::Balance),
             Self::SetServicePorts(..) => Some(Feature::Sentinel),
             // Their proposer has asked every member for its version.
-            Self::CreateVersioned { .. } | Self::CreateStandalone { .. } | Self::RaisePeerVersion(_) => None,
+            Self::CreateVersioned { .. }
+            | Self::CreateRelocating { .. }
+            | Self::CreateStandalone { .. }
+            | Self::RaisePeerVersion(_) => None,
         }
     }
 }

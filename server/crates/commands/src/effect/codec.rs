@@ -26,6 +26,7 @@
 //! 21 stream        len key  change (see `stream`)
 //! 22 receipt       len bytes
 //! 23 edit          len key  kind  len edits (see `carousel_extensions`)
+//! 24 unscore range len key  score (f64 LE)  len first member  score  len last member
 //! ```
 //!
 //! What follows a 17 is about the database of that number; before the first one it is about database 0. Each payload
@@ -41,7 +42,7 @@ use carousel_protocol::Database;
 use carousel_protocol::varint::{VarintError, put_varint, take_varint};
 use carousel_store::check_packed;
 
-use super::{Effect, Items, StreamChange};
+use super::{Effect, Items, Scored, StreamChange};
 
 const SET: u8 = 1;
 const SET_EXPIRING: u8 = 2;
@@ -66,6 +67,7 @@ const HASH_EXPIRE: u8 = 20;
 const STREAM: u8 = 21;
 const RECEIPT: u8 = 22;
 const EDIT: u8 = 23;
+const UNSCORE_RANGE: u8 = 24;
 
 impl Effect<'_> {
     /// Appends the encoded effect.
@@ -125,6 +127,14 @@ impl Effect<'_> {
             Self::SetRemove { key, members } => put_items(out, SET_REMOVE, key, members),
             Self::Score { key, pairs } => put_items(out, SCORE, key, pairs),
             Self::Unscore { key, members } => put_items(out, UNSCORE, key, members),
+            Self::UnscoreRange { key, first, last } => {
+                out.push(UNSCORE_RANGE);
+                put_bytes(out, key);
+                for bound in [first, last] {
+                    out.extend_from_slice(&bound.score);
+                    put_bytes(out, bound.member);
+                }
+            }
             Self::Splice { key, index, removed, elements } => {
                 out.push(SPLICE);
                 put_varint(out, index);
@@ -158,6 +168,11 @@ pub(super) fn put_database(out: &mut Vec<u8>, current: Option<Database>, wanted:
 pub(super) fn put_receipt(out: &mut Vec<u8>, receipt: &[u8]) {
     out.push(RECEIPT);
     put_bytes(out, receipt);
+}
+
+/// Whether a payload removes members without naming them.
+pub fn has_ranges(payload: &[u8]) -> bool {
+    EffectIter::new(payload).flatten().any(|(_, effect)| matches!(effect, Effect::UnscoreRange { .. }))
 }
 
 /// Bytes that are not effects.
@@ -278,6 +293,9 @@ impl<'a> EffectIter<'a> {
                 Effect::Score { key, pairs }
             }
             UNSCORE => Effect::Unscore { key: self.bytes()?, members: self.items()? },
+            UNSCORE_RANGE => {
+                Effect::UnscoreRange { key: self.bytes()?, first: self.scored()?, last: self.scored()? }
+            }
             SPLICE => {
                 let (index, removed) = (self.varint()?, self.varint()?);
                 Effect::Splice { index, removed, key: self.bytes()?, elements: self.items()? }
@@ -314,6 +332,14 @@ impl<'a> EffectIter<'a> {
     fn pairs(&mut self) -> Result<Items<'a>, EffectError> {
         let items = self.items()?;
         if items.iter().count().is_multiple_of(2) { Ok(items) } else { Err(EffectError::Items) }
+    }
+
+    fn scored(&mut self) -> Result<Scored<'a>, EffectError> {
+        let score = self.take(8)?.try_into().expect("took 8");
+        if f64::from_le_bytes(score).is_nan() {
+            return Err(EffectError::Items);
+        }
+        Ok(Scored { score, member: self.bytes()? })
     }
 
     pub(super) fn byte(&mut self) -> Result<u8, EffectError> {

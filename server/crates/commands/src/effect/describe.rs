@@ -132,6 +132,8 @@ impl Changes<'_> {
                 self.add("zadd", pairs.pairs().flat_map(|(bytes, member)| scored(score(bytes), member)));
             }
             Effect::Unscore { members, .. } => self.add("zrem", members.iter()),
+            // The feed has no such record.
+            Effect::UnscoreRange { .. } => {}
             Effect::Splice { index, removed, elements, .. } => {
                 self.add_after("splice", &[index.to_string(), removed.to_string()], elements);
             }

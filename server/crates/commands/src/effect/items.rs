@@ -73,6 +73,25 @@ pub fn encode_score(score: f64) -> [u8; 8] {
     (score + 0.0).to_le_bytes()
 }
 
+/// A place in the order of a sorted set.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Scored<'a> {
+    pub(super) score: [u8; 8],
+    pub(super) member: &'a [u8],
+}
+
+impl<'a> Scored<'a> {
+    /// The place of a member with this score.
+    pub fn new(score: f64, member: &'a [u8]) -> Self {
+        Self { score: encode_score(score), member }
+    }
+
+    /// Its score and member.
+    pub fn pair(self) -> (f64, &'a [u8]) {
+        (f64::from_le_bytes(self.score), self.member)
+    }
+}
+
 /// Items in the making.
 #[derive(Default)]
 pub struct ItemsBuf {

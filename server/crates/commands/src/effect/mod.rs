@@ -22,10 +22,10 @@ use carousel_protocol::Database;
 use carousel_store::{KeyHasher, NewValue, Table};
 
 pub(crate) use changes::{Aspect, Cause, Change};
-pub use codec::{EffectError, EffectIter};
+pub use codec::{EffectError, EffectIter, has_ranges};
 pub use describe::{describe_changes, relocation_mark};
 pub use interest::{DirtyFlag, Interest, KeyPlace, WeakDirtyFlag};
-pub use items::{Items, ItemsBuf, ItemsIter, encode_score};
+pub use items::{Items, ItemsBuf, ItemsIter, Scored, encode_score};
 pub(crate) use partial_copy::parse_reserved_copy;
 pub use partial_copy::{partial_copy_name, reserved_copy_name};
 pub use pruning::without_deleted_keys;
@@ -142,6 +142,16 @@ pub enum Effect<'a> {
         /// The members.
         members: Items<'a>,
     },
+    /// The members of the key's sorted set from `first` to `last` are gone, and with the last one the key. Unlike ranks, these bounds
+    /// also hold for a copy that has only some of the members.
+    UnscoreRange {
+        /// The key.
+        key: &'a [u8],
+        /// The lowest member that is gone.
+        first: Scored<'a>,
+        /// The highest.
+        last: Scored<'a>,
+    },
     /// Elements of the key's list were replaced, inserted or removed, and with the last one the key; the expiry stays.
     Splice {
         /// The key; a missing one begins as an empty list.
@@ -195,6 +205,7 @@ impl<'a> Effect<'a> {
             | Self::SetRemove { key, .. }
             | Self::Score { key, .. }
             | Self::Unscore { key, .. }
+            | Self::UnscoreRange { key, .. }
             | Self::Splice { key, .. }
             | Self::Rename { key, .. } => Some(key),
             Self::Clear | Self::Swap { .. } => None,
@@ -255,6 +266,9 @@ impl<'a> Effect<'a> {
                 table.sorted_set_set(hasher, hash, key, scored)
             }
             Self::Unscore { key, members } => table.sorted_set_remove(hasher, hash, key, members.iter()),
+            Self::UnscoreRange { key, first, last } => {
+                table.sorted_set_remove_range(hasher, hash, key, first.pair(), last.pair())
+            }
             Self::Splice { key, index, removed, elements } => {
                 let [index, removed] =
                     [index, removed].map(|count| usize::try_from(count).unwrap_or(usize::MAX));

@@ -101,6 +101,8 @@ impl Audience {
 #[derive(Default)]
 pub struct EffectSink {
     is_recording: bool,
+    /// See [`Self::allow_ranges`].
+    allows_ranges: bool,
     interest: Interest,
     audience: Arc<Audience>,
     tracker: Option<Arc<dyn KeyTracker>>,
@@ -156,6 +158,16 @@ impl EffectSink {
     pub fn set_recording(&mut self, is_recording: bool) {
         self.is_recording = is_recording;
         self.audience.set(Audience::RECORDS, is_recording);
+    }
+
+    /// Whether all readers of the records can do with [`Effect::UnscoreRange`] in the place of the removed members.
+    pub fn allow_ranges(&mut self, is_allowed: bool) {
+        self.allows_ranges = is_allowed;
+    }
+
+    /// See [`Self::allow_ranges`].
+    pub(crate) fn allows_ranges(&self) -> bool {
+        self.allows_ranges
     }
 
     /// Whose changes are waited for.

@@ -52,6 +52,11 @@ fn examples() -> Vec<Effect<'static>> {
         Effect::SetRemove { key: b"", members: Items(b"") },
         Effect::Score { key: KEY, pairs: Items(b"\x08\0\0\0\0\0\0\xf8\x3f\x01m") },
         Effect::Unscore { key: KEY, members: TWO },
+        Effect::UnscoreRange {
+            key: KEY,
+            first: Scored::new(-1.5, b""),
+            last: Scored::new(f64::INFINITY, b"z"),
+        },
         Effect::Splice { key: KEY, index: 300, removed: 1, elements: TWO },
         Effect::Swap { with: Database::new(300).unwrap() },
         Effect::Rename { key: KEY, database: Database::new(300).unwrap(), to: b"" },

@@ -1,11 +1,13 @@
+use carousel_cluster::config::{ConfigCommand, apply};
 use carousel_commands::{Effect, EffectsBuf, Now};
 use carousel_protocol::feed::{Entry, Positions};
 use carousel_protocol::resp::{Reply, Version, parse_reply};
-use carousel_protocol::{Database, key_slot};
+use carousel_protocol::{Database, Incarnation, key_slot};
 
 use super::FeedQuery;
 use super::cut::{CutAnswer, CutAttempt, CutStep, ROUNDS};
 use crate::command::OwnedCommand;
+use crate::fixture::NODES;
 use crate::testing::{NOW, lone_shard, request, room, run, write_log};
 use crate::{Refusal, Shard};
 
@@ -41,6 +43,44 @@ fn only_committed_records_are_read_and_a_slow_reader_finds_a_gap() {
     assert_eq!(read(&mut shard, &mut place), None);
     shard.upkeep().tick_feed(Now { mono_ns: NOW.mono_ns + 2_000_000_000, ..NOW });
     assert_eq!(shard.feed.bytes(), 0);
+}
+
+#[test]
+fn a_range_is_logged_only_while_no_reader_needs_its_members() {
+    let logs_range = |shard: &mut Shard| {
+        run(shard, "ZADD z 1 a 2 b 3 c 4 d 5 e");
+        write_log(shard);
+        assert_eq!(run(shard, "ZREMRANGEBYSCORE z 2 4"), ":3|");
+        assert_eq!(run(shard, "ZRANGE z 0 -1"), "*2|$1|a|$1|e|");
+        let log = shard.end_turn().log.concat();
+        carousel_commands::has_ranges(carousel_wal::decode_record(&log).unwrap().unwrap().1)
+    };
+    let mut shard = lone_shard();
+    assert!(logs_range(&mut shard));
+    read(&mut shard, &mut None);
+    assert!(!logs_range(&mut shard));
+    shard.upkeep().tick_feed(Now { mono_ns: NOW.mono_ns + 2_000_000_000, ..NOW });
+    assert!(logs_range(&mut shard));
+}
+
+#[test]
+fn a_range_is_logged_only_once_all_members_know_it() {
+    for (peer_version, logs_range) in [(8, false), (9, true)] {
+        let mut shard = crate::testing::shard_of(NODES[0]);
+        shard.log().replay_done();
+        shard.log().begin(true);
+        let mut state = crate::fixture::cluster_of(&NODES[..1], 1, 1);
+        apply(&mut state, &ConfigCommand::RaisePeerVersion(peer_version));
+        shard.apply_map(state.into(), Some(Incarnation(1)));
+        shard.control().grant_lease(0, u64::MAX);
+        write_log(&mut shard);
+        run(&mut shard, "ZADD z 1 a 2 b 3 c 4 d 5 e");
+        write_log(&mut shard);
+        run(&mut shard, "ZPOPMIN z 4");
+        let log = shard.end_turn().log.concat();
+        let payload = carousel_wal::decode_record(&log).unwrap().unwrap().1;
+        assert_eq!(carousel_commands::has_ranges(payload), logs_range);
+    }
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Turns changes into records, hands those to the parts that follow them, and ends an iteration of the event loop.
 
+use carousel_cluster::config::Feature;
 use carousel_commands::without_deleted_keys;
 use carousel_protocol::{Epoch, Seq, SlotId};
 use carousel_wal::record::{LogPosition, RecordHeader, RecordKind, append_record};
@@ -197,8 +198,12 @@ impl Shard {
     /// Records changes if anything needs them: the log, replicas, a checkpoint, a backup or the feed.
     pub(crate) fn refresh_recording(&mut self) {
         let in_cluster = self.config.is_member();
-        let is_walked = self.checkpoint.is_some() || !self.slot_reads.is_empty() || self.feed.is_on();
-        self.effects.set_recording(self.config.options.log || in_cluster || is_walked);
+        let has_readers = !self.slot_reads.is_empty() || self.feed.is_on();
+        self.effects
+            .set_recording(self.config.options.log || in_cluster || self.checkpoint.is_some() || has_readers);
+        // Readers outside the cluster need the names of removed members.
+        let are_known = !in_cluster || self.config.supports(Feature::RangeRemovals);
+        self.effects.allow_ranges(are_known && !has_readers);
     }
 
     fn set_logged(&mut self, is_logged: bool) {

@@ -7,8 +7,11 @@ mod pop;
 mod range;
 mod scores;
 
+use std::ops::Range;
+
 use carousel_protocol::command_table::{CommandId, CommandSpec};
 use carousel_protocol::resp::{Argv, ReplyWriter, Version};
+use carousel_store::SortedSetRef;
 
 pub(super) use self::add::{AddOptions, set_scores, zadd, zincrby};
 use self::combine::{Operation, reply_combined, store_combined, zintercard};
@@ -16,8 +19,8 @@ pub(super) use self::number::parse_score;
 pub(super) use self::pop::{End, ZmPop, pop_first, zmpop, zpop};
 use self::range::{By, Order, count, remove_range, reply_range, zrangestore};
 use self::scores::{rank, zcard, zmscore, zrandmember, zrem, zscan, zscore};
-use super::exec::{Exec, Outcome};
-use crate::effect::{Effect, ItemsBuf};
+use super::exec::{Exec, Outcome, view};
+use crate::effect::{Effect, ItemsBuf, Scored};
 use crate::keyspace::tables::KeyAt;
 
 /// Runs a sorted set command that does not block.
@@ -85,11 +88,26 @@ impl WithScores {
     }
 }
 
-/// Removes members that are there, if any, and the key where they are all that it has.
-fn remove(exec: &mut Exec<'_>, at: KeyAt, key: &[u8], members: &ItemsBuf, are_all: bool) -> Outcome {
-    if are_all {
+/// Removes the members with these ranks from a key that was seen to be a sorted set.
+fn remove_ranks(exec: &mut Exec<'_>, at: KeyAt, key: &[u8], ranks: Range<usize>) -> Outcome {
+    if ranks.is_empty() {
+        return Ok(());
+    }
+    let held = view(exec.tables.find(at, key, exec.now.unix_ms, exec.effects))?;
+    let set: SortedSetRef<'_> = held.expect("seen to be there");
+    if ranks.len() == set.len() {
         exec.tables.remove(at, key, exec.effects);
-    } else if !members.is_empty() {
+    } else if ranks.len() > 2 && exec.effects.allows_ranges() {
+        let [first, last] = [ranks.start, ranks.end - 1].map(|rank| {
+            let (score, member) = set.iter_from(rank).next().expect("the rank exists");
+            (score, member.as_bytes().to_vec())
+        });
+        exec.room.reserve(first.1.len() + last.1.len())?;
+        let (first, last) = (Scored::new(first.0, &first.1), Scored::new(last.0, &last.1));
+        exec.change(at, Effect::UnscoreRange { key, first, last });
+    } else {
+        let mut members = ItemsBuf::new();
+        set.iter_from(ranks.start).take(ranks.len()).for_each(|(_, member)| members.push(member.as_bytes()));
         exec.room.reserve(members.len_bytes())?;
         exec.change(at, Effect::Unscore { key, members: members.items() });
     }

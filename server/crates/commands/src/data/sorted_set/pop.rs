@@ -4,7 +4,6 @@ use carousel_protocol::resp::{Argv, Version};
 use carousel_store::SortedSetRef;
 
 use crate::data::exec::{Exec, Outcome, integer, view};
-use crate::effect::ItemsBuf;
 use crate::error::CommandError;
 use crate::keyspace::tables::KeyAt;
 
@@ -123,26 +122,21 @@ fn pop(exec: &mut Exec<'_>, at: KeyAt, key: &[u8], end: End, count: usize, layou
     let held = view(exec.tables.find(at, key, exec.now.unix_ms, exec.effects))?;
     let set: SortedSetRef<'_> = held.expect("seen to be there");
     let count = count.min(set.len());
-    let are_all = count == set.len();
-    let walk = match end {
-        End::Min => set.iter_from(0),
-        End::Max => set.iter_back_from(set.len() - 1),
+    let (walk, ranks) = match end {
+        End::Min => (set.iter_from(0), 0..count),
+        End::Max => (set.iter_back_from(set.len() - 1), set.len() - count..set.len()),
     };
     match layout {
         Layout::Flat => exec.reply.array(2 * count),
         Layout::Pairs => exec.reply.array(count),
         Layout::Rest => {}
     }
-    let mut popped = ItemsBuf::new();
     for (score, member) in walk.take(count) {
         if layout == Layout::Pairs {
             exec.reply.array(2);
         }
         exec.reply.bulk(member.as_bytes());
         exec.reply.double(score);
-        if !are_all {
-            popped.push(member.as_bytes());
-        }
     }
-    super::remove(exec, at, key, &popped, are_all)
+    super::remove_ranks(exec, at, key, ranks)
 }

@@ -207,13 +207,8 @@ pub(crate) fn remove_range(exec: &mut Exec<'_>, argv: Argv<'_>, by: By) -> Outco
         exec.reply.integer(0);
         return Ok(());
     };
-    let range = span.of(set, Order::Ascending);
-    let (removed, are_all) = (range.len(), range.len() == set.len());
-    let mut members = ItemsBuf::new();
-    if !are_all {
-        walk(set, range, Order::Ascending).for_each(|(_, member)| members.push(member.as_bytes()));
-    }
-    super::remove(exec, at, key, &members, are_all)?;
-    exec.reply.integer(removed as i64);
+    let ranks = span.of(set, Order::Ascending);
+    super::remove_ranks(exec, at, key, ranks.clone())?;
+    exec.reply.integer(ranks.len() as i64);
     Ok(())
 }

@@ -1,6 +1,7 @@
 //! Sorted sets.
 
 use std::iter::Rev;
+use std::ops::Range;
 use std::vec;
 
 use super::bulk::{Addition, add_all, are_new};
@@ -143,6 +144,26 @@ impl Table {
         let change = |entry: &mut Entry| members.filter(|member| remove(entry, hasher, member)).count();
         self.change_collection(hash, key, change).unwrap_or(0)
     }
+
+    /// Removes the members of the key's sorted set from `first` to `last`, which need not be members themselves. Returns how many
+    /// there were.
+    pub fn sorted_set_remove_range(
+        &mut self,
+        hasher: &KeyHasher,
+        hash: u64,
+        key: &[u8],
+        first: (f64, &[u8]),
+        last: (f64, &[u8]),
+    ) -> usize {
+        let change = |entry: &mut Entry| {
+            let Value::SortedSet(set) = entry.as_ref().value() else { return 0 };
+            let start = set.partition_point(|score, member| (score, member) < first);
+            let end = set.partition_point(|score, member| (score, member) <= last).max(start);
+            remove_ranks(entry, hasher, start..end);
+            end - start
+        };
+        self.change_collection(hash, key, change).unwrap_or(0)
+    }
 }
 
 impl Addition for (f64, &[u8]) {
@@ -238,6 +259,23 @@ fn remove(entry: &mut Entry, hasher: &KeyHasher, member: &[u8]) -> bool {
             _ => unreachable!("seen above"),
         },
     }
+}
+
+/// Removes the members of a sorted set that have these ranks.
+fn remove_ranks(entry: &mut Entry, hasher: &KeyHasher, ranks: Range<usize>) {
+    if let Some(Big::SortedSet(set)) = entry.big_mut() {
+        let mut member = Vec::new();
+        for _ in ranks.clone() {
+            member.clear();
+            member.extend_from_slice(set.iter_from(ranks.start).next().expect("the rank exists").1);
+            set.remove(hasher, &member);
+        }
+        return;
+    }
+    let packed = items(entry.as_ref().bytes());
+    let bytes = packed.offset_of(2 * ranks.start)..packed.offset_of(2 * ranks.end);
+    let len = packed.len() - 2 * ranks.len();
+    splice_items(entry, bytes, &[], len);
 }
 
 fn remove_pair(entry: &mut Entry, member: &Place) {

@@ -108,7 +108,7 @@ fn main() -> ExitCode {
 async fn run(cli: Cli) -> anyhow::Result<Verdict> {
     let password = cli.password.or_else(|| cli.node.password().map(String::from));
     let password = password.or_else(|| std::env::var("CAROUSEL_PASSWORD").ok());
-    let target = Target { node: cli.access.apply(cli.node, "--key-password")?, password };
+    let target = Target::new(cli.access.apply(cli.node, "--key-password")?, password);
     match cli.command {
         Command::Create(args) => manage::membership::create(&target, &args).await,
         Command::AddNode(args) => manage::membership::add_node(&target, &args).await,

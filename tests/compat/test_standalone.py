@@ -97,6 +97,31 @@ def test_a_cluster_switches_either_way_and_keeps_its_mode_through_a_restart(tmp_
         assert client.get("key") == b"value"
 
 
+@pytest.mark.parametrize("count", [1, 3])
+def test_empty_nodes_get_their_homes_in_one_step_and_never_redirect(tmp_path, count):
+    cluster = harness.Cluster(tmp_path, shards=3)
+    nodes = [cluster.new_node().start() for _ in range(count)]
+    assert "proxy" not in admin(nodes[0], "create", "--standalone", *(node.address for node in nodes))
+    assert {one["mode"] for one in databases(nodes[0])} == {"unsharded"}
+    assert not any("changing the mode" in node.log_tail(10**6) for node in nodes)
+    script = "redis.call('SET', 'undeclared', 1) return redis.call('MGET', KEYS[1], KEYS[2])"
+    requests = [
+        ["MSET", "a", 1, "b", 2],
+        ["EVAL", script, 2, "a", "b"],
+        ["MULTI"], ["RENAME", "a", "c"], ["SPUBLISH", "news", "x"], ["COPY", "b", "d", "DB", 1], ["EXEC"],
+        ["WATCH", "b", "c"], ["UNWATCH"],
+        ["BLPOP", "high", "low", 0.01],
+        ["SORT", "missing", "BY", "w_*", "GET", "v_*", "STORE", "sorted"],
+        ["PUBSUB", "SHARDNUMSUB", "x", "y"],
+        ["DEBUG", "POPULATE", 10],
+        ["SSUBSCRIBE", "x", "y"],
+    ]  # fmt: skip
+    for node in nodes:
+        with Client(node.port) as client:
+            replies = repr(client.pipeline(*requests))
+        assert not any(code in replies for code in ("CROSSSLOT", "MOVED", "ASK", "ERR")), replies
+
+
 def test_shard_endpoints_are_refused_before_a_cluster_exists(tmp_path):
     node = harness.carousel(tmp_path, port=harness.free_ports(4)[0], settings=["--announce-shards", "yes"]).start()
     assert "announce-shards" in refusal(node, "create", "--standalone", node.address)

@@ -65,7 +65,7 @@ impl AccessArgs {
     pub fn target(self, node: &Address, password: Option<&str>, password_option: &str) -> Result<Target> {
         let node = self.apply(node.clone(), password_option)?;
         let password = node.password().or(password).map(String::from);
-        Ok(Target { node, password })
+        Ok(Target::new(node, password))
     }
 
     /// The address with these options.

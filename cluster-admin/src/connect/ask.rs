@@ -17,17 +17,28 @@ pub struct Target {
     pub node: Address,
     /// `--password`.
     pub password: Option<String>,
+    /// How long a node may take to accept a connection and its login.
+    pub connect_timeout: Duration,
 }
 
 impl Target {
+    /// A target with the client library's timeout.
+    pub fn new(node: Address, password: Option<String>) -> Self {
+        Self { node, password, connect_timeout: ConnectOptions::default().connect_timeout }
+    }
+
     /// The same login and TLS options at another node.
     pub fn at(&self, node: Address) -> Self {
-        Self { node: node.with_access_of(&self.node), password: self.password.clone() }
+        Self { node: node.with_access_of(&self.node), ..self.clone() }
     }
 
     /// How the client library connects.
     pub fn connect_options(&self) -> ConnectOptions {
-        ConnectOptions { password: self.password.clone(), ..ConnectOptions::default() }
+        ConnectOptions {
+            password: self.password.clone(),
+            connect_timeout: self.connect_timeout,
+            ..ConnectOptions::default()
+        }
     }
 
     /// Connects.
@@ -159,7 +170,7 @@ mod tests {
 
     async fn fault(act: Act) -> String {
         let server = MockServer::start(move |_| act.clone()).await;
-        let target = Target { node: server.address().clone(), password: None };
+        let target = Target::new(server.address().clone(), None);
         let result = target.carousel::<Plan>(&["REBALANCE"], Duration::from_secs(5)).await;
         format!("{:#}", result.unwrap_err()).replace(server.address().as_str(), "NODE")
     }
@@ -184,7 +195,7 @@ mod tests {
     #[tokio::test]
     async fn a_node_that_is_down_or_locked_comes_with_a_hint() {
         let node = carousel_client::mock::dead_address();
-        let target = Target { node: node.clone(), password: None };
+        let target = Target::new(node.clone(), None);
         let error = target.connect().await.unwrap_err().to_string();
         assert_eq!(
             error,
@@ -194,7 +205,7 @@ mod tests {
             )
         );
         let server = MockServer::start(|_| Act::error("WRONGPASS invalid username-password pair")).await;
-        let target = Target { node: server.address().clone(), password: Some("x".into()) };
+        let target = Target::new(server.address().clone(), Some("x".into()));
         assert!(
             target
                 .connect()
@@ -216,7 +227,7 @@ mod tests {
             ("NOAUTH Authentication required.", "; give its password with --password or CAROUSEL_PASSWORD"),
         ] {
             let (listener, node) = carousel_client::mock::listener().await;
-            let target = Target { node: node.clone(), password: None };
+            let target = Target::new(node.clone(), None);
             let serve = async {
                 let (mut stream, _) = listener.accept().await.unwrap();
                 stream.readable().await.unwrap();

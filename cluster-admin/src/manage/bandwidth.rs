@@ -163,7 +163,7 @@ mod tests {
             answer(&report)
         })
         .await;
-        let target = Target { node: server.address().clone(), password: None };
+        let target = Target::new(server.address().clone(), None);
         let now = async || target.carousel::<Bandwidth>(&["BANDWIDTH"], TIMEOUT).await.unwrap().max_bandwidth;
         let mut during = 0;
         let _ = with_limit(&target, Some(Rate(new)), async || {

@@ -86,7 +86,7 @@ mod tests {
         .await;
         let cli = crate::cli::tests::parse(&format!("cluster-admin failover {line}"))?;
         let Command::Failover(args) = cli.command else { panic!("{cli:?}") };
-        let target = Target { node: server.address().clone(), password: None };
+        let target = Target::new(server.address().clone(), None);
         request(&target, &args).await.map_err(|error| error.to_string())?;
         Ok(server.seen().pop().unwrap().words)
     }

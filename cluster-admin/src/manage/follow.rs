@@ -178,7 +178,7 @@ pub mod tests {
             false => Act::Drop,
         })
         .await;
-        let mut follower = Follower::new(&Target { node: first.address().clone(), password: None });
+        let mut follower = Follower::new(&Target::new(first.address().clone(), None));
         let mut ask = async || follower.status().await.unwrap().status.answered_by;
         assert_eq!(ask().await, "first");
         [ask().await, ask().await]

@@ -99,9 +99,12 @@ pub struct RemoveNodeArgs {
 
 /// A node may have to start its config group and reach all others.
 const TIMEOUT: Duration = Duration::from_secs(60);
+/// Nodes that have just started on a busy machine may be slow to answer.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// `cluster-admin create`: asks the first node, which does the rest.
 pub async fn create(target: &Target, args: &CreateArgs) -> Result<Verdict> {
+    let target = &Target { connect_timeout: CONNECT_TIMEOUT, ..target.clone() };
     if args.standalone {
         announce_standalone(target, args).await?;
     }
@@ -305,7 +308,7 @@ mod tests {
     const CREATED: &str = r#"{"cluster_id":"c","nodes":[],"replicas":3,"write_quorum":2,"notes":[]}"#;
 
     fn target() -> Target {
-        Target { node: "127.0.0.1:1".parse().unwrap(), password: None }
+        Target::new("127.0.0.1:1".parse().unwrap(), None)
     }
 
     fn of(nodes: &[Address]) -> CreateArgs {
@@ -355,7 +358,7 @@ mod tests {
     async fn a_refusal_to_add_says_what_was_refused() {
         let member = MockServer::start(|_| Act::error("ERR it holds 5 keys; flush it first")).await;
         let new = MockServer::start(|_| Act::ok()).await;
-        let target = Target { node: member.address().clone(), password: None };
+        let target = Target::new(member.address().clone(), None);
         let error = join(&target, new.address()).await.unwrap_err();
         assert_eq!(
             format!("{error:#}"),

@@ -232,7 +232,7 @@ mod tests {
     async fn a_dry_run_or_a_refusal_sends_nothing_that_changes_the_limit() {
         for (dry_run, reply) in [(true, answer(&plan(""))), (false, Act::error("ERR no"))] {
             let server = MockServer::start(move |_| reply.clone()).await;
-            let target = Target { node: server.address().clone(), password: None };
+            let target = Target::new(server.address().clone(), None);
             let options = MoveOptions { dry_run, max_bandwidth: Some(Rate(5000)), ..MoveOptions::default() };
             assert_eq!(Move::<Plan>::request(&target, &["REBALANCE"], options).await.is_ok(), dry_run);
             let sent: Vec<String> = server.seen().into_iter().map(|seen| seen.words).collect();

@@ -129,7 +129,7 @@ mod tests {
         let mut report = report(status(members.map(member).to_vec(), None));
         report.moves.leaving.push(id("12345678"));
         let server = MockServer::start(move |_| answer(&report)).await;
-        let target = Target { node: server.address().clone(), password: None };
+        let target = Target::new(server.address().clone(), None);
         name.parse::<NodeName>()?.resolve(&target).await.map_err(|error| error.to_string())
     }
 

@@ -153,7 +153,7 @@ pub mod tests {
     async fn ask(server: &MockServer, options: &str) -> Result<Quorum, String> {
         let cli = crate::cli::tests::parse(format!("cluster-admin quorum {options}").trim())?;
         let Command::Quorum(args) = cli.command else { panic!("{cli:?}") };
-        let target = Target { node: server.address().clone(), password: None };
+        let target = Target::new(server.address().clone(), None);
         request(&target, &args).await.map_err(|error| format!("{error:#}"))
     }
 

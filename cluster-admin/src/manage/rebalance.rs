@@ -184,7 +184,7 @@ mod tests {
     #[tokio::test]
     async fn a_refusal_is_shown_in_every_mode() {
         let server = MockServer::start(|_| Act::error("ERR h:2 is down; start it first")).await;
-        let target = Target { node: server.address().clone(), password: None };
+        let target = Target::new(server.address().clone(), None);
         for (dry_run, wait) in [(false, false), (true, false), (false, true)] {
             let options = MoveOptions { dry_run, wait, ..MoveOptions::default() };
             let error =

@@ -307,7 +307,7 @@ pub mod tests {
     async fn scripted(answers: Vec<Act>) -> (MockServer, Target) {
         let mut answers = answers.into_iter();
         let server = MockServer::start(move |_| answers.next().expect("asked no more once done")).await;
-        let target = Target { node: server.address().clone(), password: None };
+        let target = Target::new(server.address().clone(), None);
         (server, target)
     }
 

@@ -195,6 +195,7 @@ async fn a_standalone_playground_is_one_server_at_every_port_also_when_started_a
     let playground =
         Playground::start_with(port, &["--nodes", "2", "--keep", directory, "--standalone"], 2).await;
     assert_eq!(playground.admin("cli mset a 1 b 2").await.out, "OK\n");
+    assert_eq!(playground.admin("cli config get server-scope").await.out, "server-scope\ncluster\n");
     let first = playground.stop().await;
 
     let playground = Playground::start_with(port, &["--nodes", "3", "--keep", directory], 3).await;

@@ -30,7 +30,7 @@ async fn server(mut falsify: impl FnMut(&[&[u8]], Act) -> Act + Send + 'static) 
 async fn phases(server: &MockServer, line: &str) -> Vec<PhaseReport> {
     let args = parse(line).unwrap();
     args.check().unwrap();
-    let target = Target { node: server.address().clone(), password: None };
+    let target = Target::new(server.address().clone(), None);
     let reads = args.consistency.negotiate(&target).await.unwrap();
     run_phases(&target, &args, reads, &Arc::default(), |_| {}).await.unwrap().phases
 }
@@ -155,7 +155,7 @@ async fn a_late_value_is_a_stale_read_only_if_reads_are_eventual() {
 #[tokio::test]
 async fn a_quorum_that_the_node_refuses_ends_the_load_before_it_starts() {
     let (primary, _replica) = lagging_pair().await;
-    let target = Target { node: primary.address().clone(), password: None };
+    let target = Target::new(primary.address().clone(), None);
     let error = run(&target, parse("--write-quorum 5").unwrap()).await.unwrap_err();
     assert_eq!(error.to_string(), format!("{} refuses --write-quorum 5: slots have 3 copies", target.node));
     assert_eq!(primary.seen().len(), 1);

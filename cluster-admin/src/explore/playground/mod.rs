@@ -23,8 +23,8 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use crate::connect::ask::Target;
-use crate::manage::membership;
 use crate::manage::membership::CreateArgs;
+use crate::manage::{config, membership};
 use crate::{Verdict, human, note, say};
 use node::{Death, Launch, Node, Stop};
 use registry::{Answer, Record, Registry, Request};
@@ -79,7 +79,7 @@ pub struct PlaygroundArgs {
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=256))]
     pub shards: u16,
 
-    /// Create a standalone cluster, which behaves as one Redis at every node's port. A kept cluster keeps its mode
+    /// Create a standalone cluster, which behaves as one Redis at every node's port, with server-scope cluster. A kept cluster keeps its mode
     #[arg(long, conflicts_with = "announce_shards")]
     pub standalone: bool,
 
@@ -272,6 +272,9 @@ impl Playground {
             let created = membership::create_cluster(&targets[0], &args).await?;
             created.notes.iter().for_each(|text| say(format!("note: {text}")));
             self.await_slots(&targets[0]).await?;
+            if self.wants_standalone {
+                config::widen_scope(&targets[0]).await?;
+            }
             self.wants_standalone
         };
         let entry = registry.enter(&Record { pid: std::process::id(), port: ports[0] })?;
@@ -461,7 +464,7 @@ Ctrl-C stops all nodes{}",
         let port = ports::next_free(last)?;
         let node = self.launch.start(port, self.tell.clone())?;
         say(format!("starting {}  pid {}  log {}", node.address(), node.pid, node.log.display()));
-        if let Some(proxy) = node.optional.proxy {
+        if let Some(proxy) = node.optional.proxy.filter(|_| !self.wants_standalone) {
             say(format!("  its proxy port is {proxy}"));
         }
         self.nodes.push(node);
@@ -554,7 +557,7 @@ async fn ping(target: &Target) -> Result<Reply> {
 
 fn target(port: u16) -> Result<Target> {
     let node = Address::new("127.0.0.1", port).context("a node's port is not 0")?;
-    Ok(Target { node, password: None })
+    Ok(Target { connect_timeout: ANSWER_TIMEOUT, ..Target::new(node, None) })
 }
 
 #[cfg(test)]

@@ -266,7 +266,7 @@ impl Greeting {
             Some(user) => target.node.clone().with_user(user),
             None => target.node.clone(),
         };
-        Target { node, password: Some(password) }
+        Target::new(node, Some(password))
     }
 
     fn of(words: &[&[u8]]) -> Self {
@@ -304,7 +304,7 @@ mod tests {
     use carousel_client::mock::{Act, MockServer, dead_address, listener};
 
     fn session(server: &MockServer, follow: bool) -> Session {
-        let target = Target { node: server.address().clone(), password: None };
+        let target = Target::new(server.address().clone(), None);
         Session::new(target, Manners { resp3: false, database: 0, follow, pushes: None })
     }
 
@@ -485,7 +485,7 @@ mod tests {
 
     #[test]
     fn a_database_selected_in_a_transaction_counts_once_that_was_executed() {
-        let target = Target { node: "h:1".parse().unwrap(), password: None };
+        let target = Target::new("h:1".parse().unwrap(), None);
         let manners = Manners { resp3: false, database: 0, follow: true, pushes: None };
         let mut session = Session::new(target, manners);
         let queued = Reply::Simple("QUEUED".into());

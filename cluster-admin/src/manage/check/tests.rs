@@ -72,7 +72,7 @@ async fn cluster(spoil: fn(&mut View)) -> Vec<MockServer> {
 
 /// The report, and its problems as lines in which the members are A, B and C.
 async fn check_of(members: &[MockServer], is_deep: bool, converge: Duration) -> (Report, Vec<String>) {
-    let target = Target { node: members[0].address().clone(), password: None };
+    let target = Target::new(members[0].address().clone(), None);
     let report = check(&target, is_deep, Patience { converge, pause: Duration::ZERO }).await.unwrap();
     assert_eq!(report.ok, report.problems.is_empty());
     let name =

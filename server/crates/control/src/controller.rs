@@ -6,22 +6,26 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use carousel_cluster::config::ConfigCommand;
-use carousel_cluster::config::Feature;
+use carousel_cluster::config::{ConfigCommand, ConfigReply, Feature};
 use carousel_cluster::controller::{
     Acks, Action, Condition, Controller, Event, Grant, Leadership, LocalNode, Purpose, RESIGN_PAUSE_NS,
     Renewal, SealReply, Ticket,
 };
 use carousel_node::ToShard;
+use carousel_peer::patience::Patience;
 use carousel_protocol::ShardId;
+use carousel_raft::{ConfigGroup, ProposeError};
 use carousel_runtime::clock;
 use carousel_wal::{DiskStorage, RegistrationNote};
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
+use tokio::time::Instant;
 
 use crate::node_rpc::{NodeReply, NodeRequest, ask};
 use crate::run::Control;
 use crate::tasks::spawn;
 
+/// The first timeout of a proposal.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(2);
 const SEAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Longest sleep, so that changed settings are noticed.
@@ -48,6 +52,25 @@ struct Driver {
     last_ticket: u64,
     /// Held while a repair is measured and proposed.
     repairing: Arc<tokio::sync::Mutex<()>>,
+    proposer: Proposer,
+}
+
+/// Proposes the controller's commands, and waits longer for a leader that has been slow. A new leader is asked at once in any case.
+#[derive(Clone)]
+struct Proposer {
+    group: ConfigGroup,
+    patience: Arc<Mutex<Patience>>,
+}
+
+impl Proposer {
+    async fn propose(&self, command: ConfigCommand) -> Result<ConfigReply, String> {
+        let timeout = self.patience.lock().timeout(Instant::now());
+        let outcome = self.group.propose(command, timeout).await;
+        if let Err(ProposeError::Unknown { .. }) = outcome {
+            self.patience.lock().missed(Instant::now(), timeout);
+        }
+        outcome.map_err(|error| error.to_string())
+    }
 }
 
 /// Runs until the config group stops.
@@ -70,6 +93,10 @@ pub(super) async fn run_controller(
         calls: BTreeMap::new(),
         last_ticket: 0,
         repairing: Arc::default(),
+        proposer: Proposer {
+            group: group.clone(),
+            patience: Arc::new(Mutex::new(Patience::new(PROPOSE_TIMEOUT))),
+        },
     };
     loop {
         let sleep = Duration::from_nanos(driver.controller.wake_ns().saturating_sub(clock::now_ns()));
@@ -221,22 +248,20 @@ impl Driver {
     }
 
     fn propose(&self, purpose: Purpose, command: ConfigCommand) {
-        let group = self.control.group.clone();
-        self.spawn(async move {
-            let outcome = group.propose(command, PROPOSE_TIMEOUT).await.map_err(|error| error.to_string());
-            Some(Event::Proposed { purpose, outcome })
-        });
+        let proposer = self.proposer.clone();
+        self.spawn(
+            async move { Some(Event::Proposed { purpose, outcome: proposer.propose(command).await }) },
+        );
     }
 
     /// Proposes a repair if it fits. The controller asks again until one is stored.
     fn repair(&self, purpose: Purpose, command: ConfigCommand) {
         let (control, only_one) = (self.control.clone(), self.repairing.clone().try_lock_owned());
+        let proposer = self.proposer.clone();
         let attempt = async move {
             let _only_one = only_one.map_err(|error| error.to_string())?;
             match control.size_repair(command).await {
-                Ok(command) => {
-                    control.group.propose(command, PROPOSE_TIMEOUT).await.map_err(|error| error.to_string())
-                }
+                Ok(command) => proposer.propose(command).await,
                 Err(misfit) => {
                     tracing::warn!("the copies of a dead node are not rebuilt: {misfit}");
                     tokio::time::sleep(MISFIT_PAUSE).await;

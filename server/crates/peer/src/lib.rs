@@ -18,6 +18,7 @@ pub mod handshake;
 pub mod hello;
 pub mod listener;
 pub mod log_limit;
+pub mod patience;
 mod resolve;
 pub mod rpc;
 pub mod secret;
@@ -43,7 +44,8 @@ pub const CALLS_SERVED_MAX: usize = 64;
 /// How long a connection attempt may take.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// A connection with calls waiting on which nothing arrived for this long is closed and made anew: after a
-/// partition heals, a fresh connection is sooner there than TCP's next retransmission.
+/// partition heals, a fresh connection is sooner there than TCP's next retransmission. The time then
+/// [grows](patience::Patience), because the peer may only be slow.
 pub const SILENCE_MAX: Duration = Duration::from_secs(2);
 /// A connection without calls for this long is closed.
 pub const IDLE_MAX: Duration = Duration::from_secs(30);

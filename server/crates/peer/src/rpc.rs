@@ -22,6 +22,7 @@ use super::dial::{Connection, Dialer};
 use super::frame::{put_frame, read_frame, read_frame_of};
 use super::handshake::SecretMismatch;
 use super::hello::RpcHello;
+use super::patience::Patience;
 use super::secret::Guard;
 use super::{
     CALLS_QUEUED_MAX, CALLS_SERVED_MAX, FRAME_BYTES_MAX, IDLE_MAX, SILENCE_MAX, STRANGERS_FRAME_BYTES_MAX,
@@ -184,7 +185,8 @@ impl RpcPool {
         let (sender, calls) = mpsc::channel(CALLS_QUEUED_MAX);
         peers.insert(key, sender.clone());
         let (dialer, lost) = (self.dialer.clone(), self.lost.clone());
-        tokio::spawn(Caller { dialer, address: address.into(), to, calls, lost }.run());
+        let silence = Patience::new(SILENCE_MAX);
+        tokio::spawn(Caller { dialer, address: address.into(), to, calls, lost, silence }.run());
         sender
     }
 }
@@ -196,6 +198,8 @@ struct Caller {
     to: Option<NodeId>,
     calls: mpsc::Receiver<Call>,
     lost: Arc<Notify>,
+    /// See [`SILENCE_MAX`].
+    silence: Patience,
 }
 
 /// Calls whose answer is awaited, by number.
@@ -250,9 +254,9 @@ impl Caller {
                 used = Instant::now();
                 if *lock(&heard) >= asked {
                     asked = used;
-                } else if asked.elapsed() >= SILENCE_MAX {
+                } else if let Some(reason) = self.gives_up(asked.elapsed()) {
                     // Steady calls keep the timer below from firing. A new connection beats TCP's retransmission back-off.
-                    break format!("no sign of it for {:?}", asked.elapsed());
+                    break reason;
                 }
                 match tokio::time::timeout(SILENCE_MAX, send(&mut write_half, &out)).await {
                     Ok(Ok(())) => out.clear(),
@@ -277,8 +281,8 @@ impl Caller {
                     let mut waiting = lock(&waiting);
                     waiting.retain(|_, answer| !answer.is_closed());
                     let quiet = lock(&heard).max(used).elapsed();
-                    if !waiting.is_empty() && quiet >= SILENCE_MAX {
-                        break format!("no sign of it for {quiet:?}");
+                    if !waiting.is_empty() && let Some(reason) = self.gives_up(quiet) {
+                        break reason;
                     }
                     if waiting.is_empty() && quiet >= IDLE_MAX {
                         reader.abort();
@@ -293,6 +297,17 @@ impl Caller {
             let _ = answer.send(Err(error.clone()));
         }
         Some(error)
+    }
+
+    /// The reason to close a connection that has been silent for so long, if that is too long.
+    fn gives_up(&mut self, silent: Duration) -> Option<String> {
+        let now = Instant::now();
+        let timeout = self.silence.timeout(now);
+        if silent < timeout {
+            return None;
+        }
+        self.silence.missed(now, timeout);
+        Some(format!("no sign of it for {silent:?}"))
     }
 }
 

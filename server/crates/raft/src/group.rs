@@ -38,6 +38,9 @@ use super::state_machine::{MachineView, StateMachine};
 use super::types::{Metrics, ProposalId, Raft, peer_address};
 use super::voters::{self, voter_target};
 
+/// How many times [`ConfigGroup::create`] waits for its timeout.
+const CREATE_ATTEMPTS: u32 = 4;
+
 /// Answers the calls that the config group only carries: who asks, and what. The future may outlive the caller's
 /// patience.
 pub type NodeHandler = Arc<dyn Fn(NodeId, Vec<u8>) -> BoxFuture<'static, Vec<u8>> + Send + Sync>;
@@ -333,12 +336,13 @@ impl ConfigGroup {
 
     /// Makes a cluster of `command`, which must be a [`ConfigCommand::Create`] whose members include this node:
     /// starts the config group with this node alone, has it apply the command, and waits until all members follow
-    /// the log and the right number of them votes.
+    /// the log and the right number of them votes. It waits up to four times `after` for members that are slow, but reachable.
     ///
     /// A command that would be refused changes nothing. After any other error the group may exist; calling
     /// again continues.
     pub async fn create(&self, command: ConfigCommand, after: Duration) -> Result<ConfigReply, CreateError> {
-        let deadline = Instant::now() + after;
+        let began = Instant::now();
+        let last_deadline = began + CREATE_ATTEMPTS * after;
         if let Some(cluster) = self.state().borrow().cluster_id {
             return Err(CreateError::Exists(cluster));
         }
@@ -358,12 +362,30 @@ impl ConfigGroup {
                 .map_err(|e| CreateError::Start(e.to_string()))?;
             self.core.seat.gate.wake.notify_one();
         }
-        let reply = self.propose(command, after).await?;
+        // The only voter needs no other node for this.
+        let reply = self.propose(command, last_deadline - began).await?;
         if let ConfigReply::Refused(why) = &reply {
             return Err(CreateError::Refused(why.clone()));
         }
-        self.wait_complete(deadline).await?;
+        let mut deadline = began + after;
+        while let Err(error) = self.wait_complete(deadline).await {
+            deadline += after;
+            if deadline > last_deadline || !self.reaches_all_members(deadline).await {
+                return Err(error);
+            }
+        }
         Ok(reply)
+    }
+
+    async fn reaches_all_members(&self, deadline: Instant) -> bool {
+        let members: Vec<NodeId> = self.core.state.borrow().members.keys().copied().collect();
+        for id in members.into_iter().filter(|id| *id != self.core.me) {
+            let address = self.core.address_of(id).unwrap_or_default();
+            if self.ping(&address, id, deadline.saturating_duration_since(Instant::now())).await.is_err() {
+                return false;
+            }
+        }
+        true
     }
 
     async fn wait_complete(&self, deadline: Instant) -> Result<(), CreateError> {

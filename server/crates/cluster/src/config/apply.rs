@@ -92,16 +92,10 @@ pub fn apply(state: &mut ClusterState, command: &ConfigCommand) -> ConfigReply {
                 state.former_ids = slots.iter().map(SlotRun::primary).collect();
             }
         }),
-        ConfigCommand::CreateStandalone { create, coordinator, wanted } => {
-            // The two parts count as one command.
-            state.version = version_before;
-            match apply(state, create) {
-                ConfigReply::Refused(why) => Err(why),
-                created => {
-                    state.databases.is_standalone = true;
-                    state.begin_relocation(*coordinator, wanted).map(|()| created)
-                }
-            }
+        ConfigCommand::CreateRelocating { create, coordinator, wanted } => create_standalone(state, create)
+            .and_then(|created| state.begin_relocation(*coordinator, wanted).map(|()| created)),
+        ConfigCommand::CreateStandalone { create, databases, revision } => {
+            create_standalone(state, create).inspect(|_| state.unshard_empty(*databases, *revision))
         }
         &ConfigCommand::RaisePeerVersion(version) => check_created(state).map(|()| {
             state.raise_peer_version(version);
@@ -200,6 +194,18 @@ fn create(
     );
     state.last_epoch = first;
     Ok(ConfigReply::Done)
+}
+
+/// Applies `create` as a part of the present command.
+fn create_standalone(state: &mut ClusterState, create: &ConfigCommand) -> Applied {
+    state.version -= 1;
+    match apply(state, create) {
+        ConfigReply::Refused(why) => Err(why),
+        created => {
+            state.databases.is_standalone = true;
+            Ok(created)
+        }
+    }
 }
 
 pub(super) fn add_member(state: &mut ClusterState, spec: &MemberSpec) -> Applied {

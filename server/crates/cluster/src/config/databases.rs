@@ -165,6 +165,14 @@ impl ClusterState {
         Ok(())
     }
 
+    /// Gives the first `count` databases of a new cluster their homes. Their revisions will be above `revision`.
+    pub(super) fn unshard_empty(&mut self, count: u16, revision: u64) {
+        self.databases.homes = (0..).zip(self.new_homes(count.into())).collect();
+        if revision > 0 {
+            self.databases.revision_floors = (0..count).map(|number| (number, revision + 1)).collect();
+        }
+    }
+
     /// Free slots, each on the node and then on the shard that leads the fewest unsharded databases.
     pub(super) fn new_homes(&self, count: usize) -> Vec<SlotId> {
         let taken: BTreeSet<_> = self.databases.homes.values().copied().collect();

@@ -385,14 +385,23 @@ pub enum ConfigCommand {
         /// Slots with their primaries.
         slots: Vec<(SlotRange, NodeId)>,
     },
-    /// Creates a cluster that is standalone from its first state on, so that no client is ever redirected.
-    CreateStandalone {
+    /// How versions up to 0.4.0 created a standalone cluster: sharded, with a relocation that has begun.
+    CreateRelocating {
         /// A [`Self::CreateVersioned`].
         create: Box<Self>,
         /// The coordinator of the relocation that begins with it.
         coordinator: NodeId,
         /// What that relocation does.
         wanted: super::WantedModes,
+    },
+    /// Creates a standalone cluster whose databases are unsharded from its first state on.
+    CreateStandalone {
+        /// A [`Self::CreateVersioned`] of nodes without keys.
+        create: Box<Self>,
+        /// How many databases there are.
+        databases: u16,
+        /// The highest revision that the founder has given out, or 0.
+        revision: u64,
     },
 }
 

@@ -2,7 +2,8 @@
 //!
 //! The node with keys always creates the cluster itself. It is the first voter, so the cluster cannot exist without its
 //! knowledge, wherever it crashes. It starts as the only copy of every slot and keeps serving; an ordinary rebalance then
-//! spreads the slots. A standalone cluster unshards its databases before that, while the keys are on one node.
+//! spreads the slots. A standalone cluster unshards its databases before that, while the keys are on one node. Without keys, it has its homes
+//! from the first entry on.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,8 +30,8 @@ use crate::membership::probe::call_within;
 use crate::membership::sizes::Measurement;
 use crate::mode_change::survey::check_lone_node;
 use crate::node_rpc::NodeStats;
+use crate::relocation::check_founder;
 use crate::relocation::member::HeldRequests;
-use crate::relocation::{Coordinator, check_founder};
 use crate::report::status::notes;
 use crate::run::Control;
 use crate::tasks::join_all;
@@ -131,14 +132,13 @@ impl Control {
             }
             // No key has to move, so requests simply wait until the cluster is ready for them.
             (Mode::Standalone, None) => {
-                check_founder(self, &wanted).await?;
-                let _driving = self.relocating.lock().await;
+                let revision = check_founder(self, &wanted).await?;
                 let _held = HeldRequests::begin(&self.view, &self.shards, &wanted.numbers).await;
                 let create = Box::new(command_for(nodes));
-                let command = ConfigCommand::CreateStandalone { create, coordinator: self.me, wanted };
+                let databases = self.view.settings().databases;
+                let command = ConfigCommand::CreateStandalone { create, databases, revision };
                 self.found(command, nodes, false, &not_spread).await?;
-                let id = self.cluster()?.databases.closed_at;
-                Box::pin(Coordinator { control: self, id }.run()).await
+                Ok(())
             }
             // A cluster of one member serves its clients as a lone node does, so the others join after the change.
             (Mode::Standalone, Some(holder)) => {

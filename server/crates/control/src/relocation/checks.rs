@@ -39,9 +39,11 @@ pub(crate) async fn check_cluster(
     Ok(())
 }
 
-/// As [`check_cluster`], on a lone node without keys that is about to create a standalone cluster.
-pub(crate) async fn check_founder(control: &Control, wanted: &WantedModes) -> Result<()> {
-    Ok(check_sessions(&coordination_here(&control.shards).await.unwrap_or_default(), &wanted.numbers)?)
+/// As [`check_cluster`], on a lone node without keys that is about to create a standalone cluster. Returns its highest revision.
+pub(crate) async fn check_founder(control: &Control, wanted: &WantedModes) -> Result<u64> {
+    let found = coordination_here(&control.shards).await.unwrap_or_default();
+    check_sessions(&found, &wanted.numbers)?;
+    Ok(found.revision)
 }
 
 pub(super) fn check_sessions(found: &Coordination, numbers: &BTreeSet<u16>) -> Result<(), DatabaseError> {

@@ -40,14 +40,14 @@ pub(crate) async fn relocate(control: &Control, wanted: WantedModes) -> Result<(
 }
 
 /// Drives the relocation with this id.
-pub(crate) struct Coordinator<'a> {
-    pub(crate) control: &'a Control,
-    pub(crate) id: u64,
+struct Coordinator<'a> {
+    control: &'a Control,
+    id: u64,
 }
 
 impl Coordinator<'_> {
     /// Runs a relocation that has just begun to its end.
-    pub(crate) async fn run(&self) -> Result<()> {
+    async fn run(&self) -> Result<()> {
         let began = Instant::now();
         let before = self.control.cluster()?.databases.clone();
         tracing::info!(databases = ?before.closed, "changing the mode of databases; their writes wait");

@@ -5,7 +5,7 @@ import re
 import time
 
 import harness
-from deployment import primary_of
+from deployment import databases, primary_of
 from harness import eventually
 from monitoring import fetch
 from ports import ask, info
@@ -50,6 +50,15 @@ def test_a_checkpoint_a_catch_up_and_a_move_end_under_the_full_rate_of_writes():
             cluster.admin("rebalance", "--wait")
         cluster.settled(balanced=True)
         cluster.admin("check", "--deep")
+
+
+def test_the_move_of_an_unsharded_database_gets_the_whole_bandwidth_of_its_node():
+    with harness.Cluster(shards=4) as cluster:
+        cluster.create(3, "--standalone")
+        cluster.admin("load", "--fill", "--keys", 40_000)
+        slot, added = databases(cluster.nodes[0])[0]["slot"], cluster.add()
+        cluster.admin("migrate", "--slots", slot, "--to", added.address, "--max-bandwidth", 100_000)
+        eventually("the rate", lambda: 60_000 < cluster.status()["move_pace"]["bytes_per_second"] < 130_000)
 
 
 def test_the_status_and_the_metrics_say_what_limits_a_move():

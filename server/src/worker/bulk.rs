@@ -62,7 +62,10 @@ impl ShardHandle {
 
     /// Updates the figures of the running move.
     pub(super) fn tick_move(&self) {
-        let shard = self.enter_own();
+        let mut shard = self.enter_own();
+        let is_sending = shard.core.stats().bulk_state() != BulkState::Idle;
+        let shares = &mut shard.core.config.options.limits.bandwidth_shares;
+        *shares = self.node.bandwidth_shares_of(self.id, if is_sending { *shares } else { 0 });
         let core = &shard.core;
         let now = MoveSample {
             plan: core.cluster().and_then(|state| state.plan.as_ref()).map(|plan| plan.id),

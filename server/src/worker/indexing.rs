@@ -19,9 +19,8 @@ use super::ShardHandle;
 use super::background::Slice;
 use super::scheduler::{Demand, Job};
 
-/// Writes wait while this many changed keys are not indexed, or as many as would take this fraction of `maxmemory` in the indexes.
+/// Writes wait while this many changed keys are not indexed, or as many as would take their part of `maxmemory` in the indexes.
 const LAG_KEYS: std::ops::RangeInclusive<usize> = 16..=2048;
-const LAG_PART: usize = 64;
 /// Writes do not wait for indexes that have stood still for this long, because of a transaction or a query.
 const STALLED_NS: u64 = 1_000_000_000;
 /// A primary's records do not wait. So beyond twice the lag, steps of indexing are this long.
@@ -235,11 +234,11 @@ impl ShardHandle {
         self.enter_own().core.tables.set_derived_bytes(bytes, keys, self.indexing.indexes.waiting_keys());
         self.node.search.set_usage(self.id, usage);
         let Indexing { indexes, progress, .. } = &self.indexing;
-        let fitting = match self.node.settings().maxmemory as usize / LAG_PART / usize::from(self.shard_count)
-        {
-            0 => usize::MAX,
+        let key_bytes = (bytes / keys.max(1)).max(1);
+        let fitting = match self.node.unindexed_bytes_of(self.id, indexes.lag() * key_bytes) {
+            None => usize::MAX,
             // Few documents say little about the size of the next ones.
-            room => (room / (bytes / keys.max(1)).max(1)).min(keys),
+            Some(room) => (room / key_bytes).min(keys),
         };
         let (most, lag, now_ns) =
             (fitting.clamp(*LAG_KEYS.start(), *LAG_KEYS.end()), indexes.lag(), self.now().mono_ns);

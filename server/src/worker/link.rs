@@ -279,7 +279,9 @@ impl ShardGuard<'_> {
     /// Closes the link of the slowest replica if more waits for slow replicas than `maxmemory` allows, apart from the newest bytes. Its
     /// copies are brought into sync again when the link is back.
     pub(super) fn drop_slow_replica(&self, now: Now, newest_bytes: usize) {
-        let Some(bytes_max) = self.handle.node.lag_bytes_per_shard() else { return };
+        if !self.handle.settings().has_memory_limit {
+            return;
+        }
         let ShardState { core, links, .. } = &**self;
         let lags = links.to_replicas().filter(|(_, link)| !link.is_closed()).map(|(peer, link)| {
             (
@@ -293,6 +295,7 @@ impl ShardGuard<'_> {
             )
         });
         let total: usize = lags.clone().map(|(bytes, _)| bytes).sum();
+        let Some(bytes_max) = self.handle.node.lag_bytes_of(self.id, total) else { return };
         let Some((bytes, link)) = lags.max_by_key(|(bytes, _)| *bytes).filter(|_| total > bytes_max) else {
             return;
         };

@@ -60,7 +60,7 @@ impl ShardGuard<'_> {
 
     /// Updates the memory limit and the eviction rules.
     pub(super) fn refresh_memory_rules(&mut self) {
-        let handle = self.handle;
+        let Self { id, handle, .. } = *self;
         let settings = handle.node.settings();
         let (scope, order) = settings.maxmemory_policy.scope_and_order();
         let samples = (settings.maxmemory_samples as usize).min(limits::EVICT_SAMPLES_MAX);
@@ -70,8 +70,9 @@ impl ShardGuard<'_> {
             MemoryRules { limit_bytes, eviction, tracking: settings.tracking(), packing: settings.packing() };
         let core = &mut self.core;
         core.upkeep().set_memory(handle.now(), rules);
-        core.config.options.limits.feed_bytes = handle.node.feed_bytes_per_shard();
-        core.upkeep().set_tail_bytes(handle.node.tail_bytes_per_shard());
+        core.config.options.limits.feed_bytes = handle.node.feed_bytes_of(id, core.stats().feed_bytes());
+        let tail_bytes = handle.node.tail_bytes_of(id, core.stats().tail_bytes());
+        core.upkeep().set_tail_bytes(tail_bytes);
         core.rules.reply_bytes_max = handle.settings().output_bytes_max;
         *self.posted().memory.lock() = match self.core.memory.is_out_of_memory() {
             true => MemoryVerdict::Full { settings_version: handle.settings().version },

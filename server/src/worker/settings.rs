@@ -108,7 +108,7 @@ impl ShardGuard<'_> {
         let tracked = node.tracking.table(id);
         tracked.set_keys_max(match settings.tracking_table_max_keys {
             0 => usize::MAX,
-            keys => keys.div_ceil(u64::from(handle.shard_count)) as usize,
+            keys => keys as usize,
         });
         let core = &mut self.core;
         core.effects.set_tracker(tracked.clone());

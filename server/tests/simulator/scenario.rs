@@ -211,6 +211,7 @@ impl Scenario {
             log_removals_bytes: 0,
             write_credit_bytes: 0,
             big_slot_bytes: 0,
+            bandwidth_shares: 1,
         };
         let big_slot_bytes = if limits.chunk_keys.is_multiple_of(2) { 1 } else { usize::MAX };
         ShardLimits { write_credit_bytes: limits.window_bytes, big_slot_bytes, ..limits }

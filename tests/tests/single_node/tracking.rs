@@ -220,11 +220,12 @@ async fn what_clients_leave_behind_goes_and_there_is_never_too_much() {
     for key in 0..30 {
         reader.call(&format!("GET key:{key}")).await;
     }
+    // A shard that has used the room of another gives it back at its next tick.
+    eventually("the limit holds", async || same(server.info("tracking_total_keys").await.as_str(), "10"))
+        .await;
     reader.call("PING").await;
     assert_eq!(reader.told.len(), 20, "{:?}", reader.told);
-    for (field, value) in
-        [("tracking_total_keys", "10"), ("tracking_total_items", "10"), ("tracking_clients", "1")]
-    {
+    for (field, value) in [("tracking_total_items", "10"), ("tracking_clients", "1")] {
         assert_eq!(server.info(field).await, value, "{field}");
     }
     drop(reader);

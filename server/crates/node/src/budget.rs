@@ -1,6 +1,8 @@
 //! How `maxmemory` is divided among keys, replication and everything else.
 
-use super::NodeView;
+use carousel_protocol::ShardId;
+
+use super::{NodeView, SharedLimit};
 use crate::limits;
 use crate::metrics::process::total_memory_bytes;
 use crate::platform::{available_memory_bytes, rss_bytes};
@@ -47,30 +49,59 @@ impl NodeView {
 
     /// The part of `maxmemory` that a member sets aside for replication.
     fn memory_for_replication(&self) -> u64 {
-        let tails = (self.tail_bytes_per_shard() * self.shards.len()) as u64;
+        let tails = (limits::TAIL_BYTES_MAX * self.shards.len()) as u64;
+        let tails = tails.min(self.settings().maxmemory / limits::TAILS_PART_OF_MAXMEMORY);
         (limits::SLOT_STATE_BYTES + tails)
             .min(self.settings().maxmemory / limits::REPLICATION_PART_OF_MAXMEMORY)
     }
 
-    /// Bytes of records that each shard keeps for replicas that fall behind.
-    pub fn tail_bytes_per_shard(&self) -> usize {
-        let part = self.part_per_shard(limits::TAILS_PART_OF_MAXMEMORY);
+    /// Bytes of records that a shard may keep for replicas that fall behind, while it has `used`.
+    pub fn tail_bytes_of(&self, shard: ShardId, used: usize) -> usize {
+        let part = self.part_of(&self.shared_limits.tails, limits::TAILS_PART_OF_MAXMEMORY, shard, used);
         part.map_or(limits::TAIL_BYTES_MAX, |bytes| bytes.min(limits::TAIL_BYTES_MAX))
     }
 
-    /// Bytes of committed records that each shard keeps for the readers of its feed.
-    pub fn feed_bytes_per_shard(&self) -> usize {
+    /// The same for the committed records that it keeps for the readers of its feed.
+    pub fn feed_bytes_of(&self, shard: ShardId, used: usize) -> usize {
         let bytes = self.settings().feed_backlog_bytes as usize;
-        self.part_per_shard(limits::FEED_PART_OF_MAXMEMORY).map_or(bytes, |part| part.min(bytes))
+        let part = self.part_of(&self.shared_limits.feeds, limits::FEED_PART_OF_MAXMEMORY, shard, used);
+        part.map_or(bytes, |part| part.min(bytes))
     }
 
-    /// Bytes that may wait for the slow replicas of each shard; `None` without `maxmemory`.
-    pub fn lag_bytes_per_shard(&self) -> Option<usize> {
-        self.part_per_shard(limits::LAG_PART_OF_MAXMEMORY).map(|bytes| bytes.max(limits::LAG_BYTES_MIN))
+    /// The same for what waits for its slow replicas; `None` without `maxmemory`.
+    pub fn lag_bytes_of(&self, shard: ShardId, used: usize) -> Option<usize> {
+        let part = self.part_of(&self.shared_limits.lags, limits::LAG_PART_OF_MAXMEMORY, shard, used);
+        part.map(|bytes| bytes.max(limits::LAG_BYTES_MIN))
     }
 
-    fn part_per_shard(&self, part: u64) -> Option<usize> {
+    /// The same for the index entries of the keys that it has yet to index.
+    pub fn unindexed_bytes_of(&self, shard: ShardId, used: usize) -> Option<usize> {
+        self.part_of(&self.shared_limits.unindexed, limits::UNINDEXED_PART_OF_MAXMEMORY, shard, used)
+    }
+
+    /// How many of the shards' equal shares of `max-bandwidth` a shard may use, while it uses so many.
+    pub fn bandwidth_shares_of(&self, shard: ShardId, used: usize) -> usize {
+        self.shared_limits.bandwidth.allowance(shard, used, self.shards.len())
+    }
+
+    fn part_of(&self, limit: &SharedLimit, part: u64, shard: ShardId, used: usize) -> Option<usize> {
         let maxmemory = self.settings().maxmemory;
-        (maxmemory > 0).then(|| (maxmemory / part) as usize / self.shards.len())
+        (maxmemory > 0).then(|| limit.allowance(shard, used, (maxmemory / part) as usize))
+    }
+}
+
+/// What the shards use of the limits that they share.
+pub(crate) struct SharedLimits {
+    tails: SharedLimit,
+    feeds: SharedLimit,
+    lags: SharedLimit,
+    unindexed: SharedLimit,
+    bandwidth: SharedLimit,
+}
+
+impl SharedLimits {
+    pub(crate) fn new(shard_count: u16) -> Self {
+        let new = || SharedLimit::new(shard_count);
+        Self { tails: new(), feeds: new(), lags: new(), unindexed: new(), bandwidth: new() }
     }
 }

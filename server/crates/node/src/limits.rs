@@ -138,3 +138,6 @@ const _: () =
 
 /// The backlogs of a node's feeds take at most `maxmemory` divided by this.
 pub const FEED_PART_OF_MAXMEMORY: u64 = 16;
+
+/// Writes wait while the keys that are not indexed yet would take `maxmemory` divided by this in the indexes.
+pub const UNINDEXED_PART_OF_MAXMEMORY: u64 = 64;

@@ -105,6 +105,8 @@ pub struct ShardLimits {
     pub busy_records: usize,
     /// See [`LOG_REMOVALS_BYTES`].
     pub log_removals_bytes: usize,
+    /// The bandwidth limit of moves has one equal share for each shard. This shard may use so many.
+    pub bandwidth_shares: usize,
 }
 
 impl Default for ShardLimits {
@@ -121,6 +123,7 @@ impl Default for ShardLimits {
             changes_active: CHANGES_ACTIVE_MAX,
             busy_records: BUSY_RECORDS,
             log_removals_bytes: LOG_REMOVALS_BYTES,
+            bandwidth_shares: 1,
         }
     }
 }

@@ -29,13 +29,24 @@ impl RecentRecords {
         if record.len() > chunk_bytes {
             return;
         }
-        if self.chunks.back().is_none_or(|chunk| chunk.len() + record.len() > chunk_bytes) {
-            let oldest = if self.chunks.len() == CHUNKS { self.chunks.pop_front() } else { None };
-            let mut chunk = oldest.unwrap_or_else(|| Vec::with_capacity(chunk_bytes));
+        if self.chunks.back().is_none_or(|chunk| chunk.len() + record.len() > chunk.capacity()) {
+            let mut chunk = self.trim(tail_bytes / SHARE_OF_TAILS - chunk_bytes);
             chunk.clear();
+            if chunk.capacity() != chunk_bytes {
+                chunk = Vec::with_capacity(chunk_bytes);
+            }
             self.chunks.push_back(chunk);
         }
         self.chunks.back_mut().expect("just made sure").extend_from_slice(record);
+    }
+
+    /// Drops the oldest chunks until at most `bytes_max` are left. Returns the last of them, for reuse.
+    fn trim(&mut self, bytes_max: usize) -> Vec<u8> {
+        let mut dropped = Vec::new();
+        while self.bytes() > bytes_max {
+            dropped = self.chunks.pop_front().expect("it has bytes");
+        }
+        dropped
     }
 
     /// The memory that it takes.
@@ -45,9 +56,14 @@ impl RecentRecords {
 }
 
 impl Replica {
-    /// Drops the chunks that are too large for a new allowance of the tails.
+    /// Follows a new allowance of the tails.
     pub(crate) fn resize_recent(&mut self, tail_bytes: usize) {
-        self.recent.chunks.retain(|chunk| chunk.capacity() <= tail_bytes / SHARE_OF_TAILS / CHUNKS);
+        self.recent.trim(tail_bytes / SHARE_OF_TAILS);
+    }
+
+    /// The allowance of the tails that the ring uses up.
+    pub(crate) fn recent_as_tail_bytes(&self) -> usize {
+        self.recent.bytes() * SHARE_OF_TAILS
     }
 }
 

@@ -85,6 +85,10 @@ impl Primary {
         &self.tails
     }
 
+    pub(crate) fn tail_bytes(&self) -> usize {
+        self.tails.bytes
+    }
+
     /// Appends a record to a slot's tail.
     pub(super) fn keep_tail(
         &mut self,

@@ -84,6 +84,16 @@ impl Stats<'_> {
         sum
     }
 
+    /// What it uses of [`crate::limits::ShardLimits::tail_bytes`], as a primary or as a replica.
+    pub fn tail_bytes(&self) -> usize {
+        self.0.primary.tail_bytes().max(self.0.replica.recent_as_tail_bytes())
+    }
+
+    /// What it uses of [`crate::limits::ShardLimits::feed_bytes`].
+    pub fn feed_bytes(&self) -> usize {
+        self.0.feed.bytes()
+    }
+
     /// Does a bounded part of the job. Returns whether it is finished.
     pub fn step_digests(&self, job: &mut DigestJob) -> bool {
         step_digests(&self.0.config, &self.0.slots, &self.0.tables, job)

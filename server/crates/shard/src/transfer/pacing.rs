@@ -183,5 +183,7 @@ fn need_of(config: &ShardConfig, slots: &Slots, slot: SlotId) -> Need {
 
 /// This shard's part of the limit, in bytes per second.
 fn bandwidth(config: &ShardConfig) -> u64 {
-    config.cluster().map_or(0, |state| state.max_bandwidth) / u64::from(config.options.shard_count)
+    let share =
+        config.cluster().map_or(0, |state| state.max_bandwidth) / u64::from(config.options.shard_count);
+    share * config.options.limits.bandwidth_shares as u64
 }

@@ -84,8 +84,11 @@ pub struct TrackingHandle {
 impl ClientTracking {
     /// Empty tables for a node that starts.
     pub fn new(shard_count: u16) -> Self {
+        let limit = Arc::new(crate::SharedLimit::new(shard_count));
         Self {
-            tables: (0..shard_count).map(|_| Arc::default()).collect(),
+            tables: (0..shard_count)
+                .map(|id| Arc::new(TrackingTable::new(ShardId(id), limit.clone())))
+                .collect(),
             trackers: Mutex::default(),
             stand_ins: Mutex::default(),
             following: Mutex::new(Following::No),

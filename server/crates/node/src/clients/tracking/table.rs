@@ -5,17 +5,20 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use carousel_commands::{Audience, KeyTracker};
-use carousel_protocol::SlotId;
+use carousel_protocol::{ShardId, SlotId};
 
 use super::feed::{Changes, Feed, FeedCursor};
 use super::tracker::{ALIAS_BIT, Tracker};
+use crate::SharedLimit;
 
 /// See the module.
 pub struct TrackingTable {
     /// Tells the shard's effect sink whether this table needs to see changes.
     pub audience: Arc<Audience>,
-    /// The most keys that may be tracked.
+    shard: ShardId,
+    /// The most keys that the node's tables may track together, and what each has of that.
     keys_max: AtomicUsize,
+    limit: Arc<SharedLimit>,
     state: Mutex<State>,
 }
 
@@ -42,12 +45,6 @@ struct State {
     feed: Option<Feed>,
 }
 
-impl Default for TrackingTable {
-    fn default() -> Self {
-        Self { audience: Arc::default(), keys_max: AtomicUsize::new(usize::MAX), state: Mutex::default() }
-    }
-}
-
 impl KeyTracker for TrackingTable {
     fn audience(&self) -> Arc<Audience> {
         self.audience.clone()
@@ -63,7 +60,12 @@ impl KeyTracker for TrackingTable {
 }
 
 impl TrackingTable {
-    /// Bounds the number of keys.
+    pub(super) fn new(shard: ShardId, limit: Arc<SharedLimit>) -> Self {
+        let keys_max = AtomicUsize::new(usize::MAX);
+        Self { audience: Arc::default(), shard, keys_max, limit, state: Mutex::default() }
+    }
+
+    /// Bounds the number of keys in all tables of the node.
     pub fn set_keys_max(&self, keys_max: usize) {
         self.keys_max.store(keys_max, Ordering::Relaxed);
     }
@@ -85,10 +87,18 @@ impl TrackingTable {
                     state.items += 1;
                 }
             }
-            if state.keys > self.keys_max.load(Ordering::Relaxed) {
+            // Below its share, a table need not look at the others.
+            if state.keys > self.limit.share(self.keys_max.load(Ordering::Relaxed)) && self.excess(state) > 0
+            {
                 state.forget_one();
             }
         });
+    }
+
+    /// How many keys are too many. It also tells the other tables of this one's.
+    fn excess(&self, state: &State) -> usize {
+        let keys_max = self.keys_max.load(Ordering::Relaxed);
+        state.keys.saturating_sub(self.limit.allowance(self.shard, state.keys, keys_max))
     }
 
     pub(super) fn add_prefix(&self, prefix: &[u8], tracker: &Arc<Tracker>) {
@@ -175,14 +185,17 @@ impl TrackingTable {
         });
     }
 
-    /// Frees about `budget` keys that are no longer tracked. Returns whether more may remain.
+    /// Frees about `budget` keys that are no longer tracked, or whose room another table needs. Returns whether more may remain.
     pub fn sweep(&self, budget: usize) -> bool {
         if self.audience.get() & Audience::TRACKING == 0 {
+            self.limit.allowance(self.shard, 0, 0);
             return false;
         }
         self.change(|state| {
             state.feed.take_if(|feed| feed.is_unread());
-            let mut seen = 0;
+            let excess = self.excess(state);
+            let mut seen = excess.min(budget);
+            (0..seen).for_each(|_| state.forget_one());
             while let Some(dropped) = state.dropped.last_mut().filter(|_| seen < budget) {
                 match dropped.pop_first() {
                     Some((_, keys)) => seen += keys.len(),
@@ -192,7 +205,7 @@ impl TrackingTable {
             while state.to_sweep > 0 && seen < budget {
                 seen += state.sweep_next();
             }
-            state.to_sweep > 0 || !state.dropped.is_empty()
+            excess > budget || state.to_sweep > 0 || !state.dropped.is_empty()
         })
     }
 

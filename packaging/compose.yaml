@@ -81,6 +81,7 @@ configs:
       requirepass "${CAROUSEL_PASSWORD}"
       cluster-secret-file /run/secrets/cluster-secret
       join carousel-0:6379,carousel-1:6379,carousel-2:6379
+      server-scope cluster
       admin-port 9121
       admin-bind 0.0.0.0
       # The nodes share this machine's cores.

@@ -316,9 +316,10 @@ pub struct ClusterSettings {
 pub fn is_cluster_wide_setting(name: &[u8]) -> bool {
     const PREFIXES: [&str; 7] =
         ["hash-max-", "set-max-", "zset-max-", "list-max-", "stream-node-", "hll-", "lfu-"];
-    const NAMES: [&str; 8] = [
+    const NAMES: [&str; 9] = [
         "notify-keyspace-events",
         "maxmemory-policy",
+        "keep-idle-time",
         "proto-max-bulk-len",
         "busy-timeout",
         "sentinel-names",

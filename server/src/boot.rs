@@ -265,7 +265,8 @@ fn admin() -> String {
     beside.ok().filter(|path| path.is_file()).map_or_else(|| name.into(), |path| path.display().to_string())
 }
 
-/// The line that says that the node is ready, with a command to try that works as it stands.
+/// The line that says that the node is ready, with a command to try that works as it stands. Test fixtures wait for its second
+/// sentence, which is Redis'.
 fn banner(settings: &Settings, shards: u16, runtime: &str, me: NodeId, admin: &str) -> String {
     let log = if settings.appendonly {
         format!("appendfsync {}", settings.appendfsync.name())
@@ -289,7 +290,7 @@ fn banner(settings: &Settings, shards: u16, runtime: &str, me: NodeId, admin: &s
     };
     format!(
         "{} is ready at {way_in}: {shards} shard(s), {runtime}, data in {dir} ({log}), node {me}. \
-         Try: {admin} --node {node} cli{command}",
+         Ready to accept connections. Try: {admin} --node {node} cli{command}",
         version(),
         way_in = match settings.client_port() {
             0 => way_in(settings),

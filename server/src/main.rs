@@ -39,7 +39,7 @@ fn main() -> ExitCode {
             return ExitCode::SUCCESS;
         }
         Ok(Invocation::Version) => {
-            tell(std::io::stdout(), &format!("{}\n", version()));
+            tell(std::io::stdout(), &format!("{}\n", version_line()));
             return ExitCode::SUCCESS;
         }
         Err(error) => return fail(&error),
@@ -76,6 +76,16 @@ fn main() -> ExitCode {
     }
     output.drain(LAST_LINES_WAIT);
     ran.map_or_else(|error| fail(&error), |()| ExitCode::SUCCESS)
+}
+
+/// Test fixtures take the first number of `redis-server --version` for the version of Redis.
+fn version_line() -> String {
+    let name = std::env::args_os().next().map(std::path::PathBuf::from);
+    if name.is_none_or(|path| !path.ends_with("redis-server")) {
+        return version();
+    }
+    let (redis, bits) = (Settings::default().redis_version, usize::BITS);
+    format!("Redis server v={redis} sha=00000000:0 malloc=jemalloc bits={bits} build=0 ({})", version())
 }
 
 /// A packaged crate is built without the workspace's `panic = "abort"`, but a node must not keep serving after a panic.

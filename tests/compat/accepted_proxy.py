@@ -66,7 +66,7 @@ REPLIES = [
     ),
     (
         r"EVAL(SHA)?(_RO)?|FCALL(_RO)?",
-        r".*On the proxy port a script cannot run this command on all keys.*",
+        r".*In a sharded database a script cannot run this command on all keys.*",
         r".*",
         "a script holds only the keys that it uses",
     ),

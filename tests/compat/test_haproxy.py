@@ -1,36 +1,39 @@
-"""HAProxy, with the usual health check for Redis, sends clients only to proxy ports that can serve them."""
+"""HAProxy, with the configuration in the manual, sends clients only to nodes that can serve them."""
 
 import csv
 import os
+import re
 import shutil
+from contextlib import ExitStack
+from pathlib import Path
 
 import harness
 from harness import Raw, eventually
 from peer_relay import cut, relayed
-from ports import ask
+from ports import Client, ask
 
-#: The check is the one in docs/start/connecting.md.
-CONFIG = r"""
-global
+MANUAL = Path(__file__).parents[2] / "docs/start/connecting.md"
+GLOBAL = """global
     maxconn 100
     nbthread 1
     stats socket ipv4@{host}:{stats_port} level user
-defaults
-    mode tcp
-    timeout connect 5s
-    timeout check 1s
-    timeout client 60s
-    timeout server 60s
-listen carousel
-    bind {host}:{port}
-    balance roundrobin
-    option tcp-check
-    tcp-check send PING\r\n
-    tcp-check expect string +PONG
-    tcp-check send INFO\ replication\r\n
-    tcp-check expect string role:master
-    default-server check inter 100ms fall 2 rise 2 on-marked-down shutdown-sessions
 """
+SLOW = """local function now() local t = redis.call('TIME') return t[1] * 1000 + t[2] / 1000 end
+local stop = now() + 800
+while now() < stop do end
+return redis.call('INCR', KEYS[1])"""
+
+
+def manuals_config(port, nodes):
+    """The configuration in the manual, with other addresses."""
+    block = next(block for block in re.findall(r"```text\n(.*?)```", MANUAL.read_text(), re.S) if "tcp-check" in block)
+    nodes = iter(nodes)
+
+    def server(line):
+        node = next(nodes)
+        return f"{line[1]} {node.port} {harness.HOST}:{node.proxy_port or node.port}"
+
+    return re.sub(r"(?m)^( *server) \S+ \S+", server, re.sub(r"bind \S+", f"bind {harness.HOST}:{port}", block))
 
 
 class Balancer(harness.Process):
@@ -38,9 +41,8 @@ class Balancer(harness.Process):
         program = shutil.which("haproxy", path=f"{os.environ['PATH']}:/usr/sbin")
         assert program, "haproxy is missing: run tests/compat/install"
         port, self.stats_port = harness.free_port(), harness.free_port()
-        servers = "".join(f"    server {node.port} {harness.HOST}:{node.proxy_port}\n" for node in nodes)
         config = directory / "haproxy.cfg"
-        config.write_text(CONFIG.format(host=harness.HOST, port=port, stats_port=self.stats_port) + servers)
+        config.write_text(GLOBAL.format(host=harness.HOST, stats_port=self.stats_port) + manuals_config(port, nodes))
         super().__init__("haproxy", port, directory / "haproxy", [program, "-db", "-f", config])
 
     def servers(self):
@@ -71,3 +73,14 @@ def test_haproxy_avoids_a_node_while_it_is_cut_off_or_dead(tmp_path, stop_server
         eventually("all copies have caught up", cluster.status)
         node.kill()
         eventually("HAProxy avoids the dead node", lambda: balancer.serves_through(others))
+
+
+def test_a_slow_command_closes_no_connection(tmp_path, stop_servers):
+    cluster = harness.Cluster(tmp_path, shards=1).create(3, "--standalone")
+    balancer = Balancer(tmp_path, cluster.nodes).start()
+    eventually("HAProxy uses all nodes", lambda: balancer.serves_through(cluster.nodes))
+    with ExitStack() as stack:
+        clients = [stack.enter_context(Client(balancer.port)) for _ in range(6)]
+        assert [client.call("PING") for client in clients] == ["PONG"] * 6
+        assert clients[0].call("EVAL", SLOW, 1, "reports") == 1
+        assert [client.call("GET", "reports") for client in clients] == ["1"] * 6

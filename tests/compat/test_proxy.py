@@ -74,7 +74,7 @@ def test_the_proxy_port_is_a_standalone_server_and_the_client_port_is_not(proxy_
         script = ("EVAL", "return redis.call('INFO', 'server')", len(declared), *declared)
         assert b"redis_mode:standalone" in proxy.call(*script)
     assert proxy.call("CLUSTER", "SLOTS") == b"-ERR This instance has cluster support disabled\r\n"
-    assert proxy.call("SWAPDB", 0, 1).endswith(b" is not available on the proxy port\r\n")
+    assert proxy.call("SWAPDB", 0, 1).endswith(b" is not available where a cluster answers as one server\r\n")
     assert proxy.call("MSET", keys[0], "a", keys[1], "b") == OK
     with Raw(proxy_trio.nodes[0].port) as direct:
         assert b"redis_mode:cluster" in direct.call("INFO", "server")

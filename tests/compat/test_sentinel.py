@@ -36,7 +36,7 @@ def test_all_sentinels_name_the_primary_of_a_names_database_and_announce_the_nex
         asked = next(node for node in cluster.nodes if node is not old)
         assert call(asked.sentinel_port, "SENTINEL", "GET-MASTER-ADDR-BY-NAME", "other") == b"*-1\r\n"
         assert call(asked.sentinel_port, "SENTINEL", "MASTER", "other") == b"-ERR No such master with that name\r\n"
-        assert b"keys are on the proxy port" in call(asked.sentinel_port, "GET", "key")
+        assert b"This is a Sentinel port" in call(asked.sentinel_port, "GET", "key")
         with Raw(asked.sentinel_port) as listener:
             listener.call("PSUBSCRIBE", "*")
             call(asked.proxy_port, "PUBLISH", "+switch-master", "forged")

@@ -129,6 +129,8 @@ def test_a_replaced_password_opens_no_node(cluster, monkeypatch):
     last.spawn()
     eventually("the third password", lambda: has_only(THIRD))
     monkeypatch.setenv("CAROUSEL_PASSWORD", THIRD)
+    eventually("the warning", lambda: "the requirepass in this node's flags or file is ignored" in last.log_tail())
+    assert f"file of {last.address} is ignored" in harness.try_admin(first, "doctor").stdout
     new = cluster.new_node(settings=["--requirepass", THIRD])
     new.spawn()
     eventually("the new node", lambda: after(["AUTH", THIRD], new, "PING") == "PONG")

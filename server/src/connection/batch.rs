@@ -62,6 +62,10 @@ impl Batch {
         Mark { out: self.out.len(), pending: self.pending.len() }
     }
 
+    pub(super) fn is_error_since(&self, mark: Mark) -> bool {
+        self.out.get(mark.out) == Some(&b'-')
+    }
+
     /// Drops the reply since `mark`. A relayed request still executes.
     pub(super) fn mute_since(&mut self, mark: Mark) {
         self.out.truncate(mark.out);

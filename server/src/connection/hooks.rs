@@ -13,8 +13,9 @@ use super::batch::Mark;
 use super::serve::{Connection, Pause};
 use super::window::{Ahead, Window};
 use crate::execute::observe::Observer;
+use crate::execute::script::is_read_only_script;
 use crate::execute::{CANNOT_SAVE, view};
-use crate::plan::{View, is_permitted, is_write, may_write};
+use crate::plan::{View, is_permitted, is_publish, is_write, may_write};
 
 impl Connection {
     /// Records the time of the executed requests before `end` that are not timed yet.
@@ -159,11 +160,10 @@ impl Connection {
     fn is_paused(&self, spec: &CommandSpec, argv: Argv<'_>, now: Now) -> bool {
         match self.handle.node.pause.kind(now.unix_ms) {
             None => false,
-            Some(PauseKind::Writes) => {
-                may_write(spec)
-                    || self.writes(spec)
-                    || matches!(spec.id, CommandId::Publish | CommandId::SPublish | CommandId::PfCount)
+            Some(PauseKind::Writes) if spec.id == CommandId::Exec => {
+                self.multi.commands().iter().any(|command| self.counts_as_write(command.spec, command.argv()))
             }
+            Some(PauseKind::Writes) => self.counts_as_write(spec, argv),
             // A client must be able to change or end the pause.
             Some(PauseKind::All) => {
                 spec.id != CommandId::Client
@@ -174,10 +174,22 @@ impl Connection {
         }
     }
 
+    /// Whether `CLIENT PAUSE WRITE` holds a command up.
+    fn counts_as_write(&self, spec: &CommandSpec, argv: Argv<'_>) -> bool {
+        may_write(spec) && !is_read_only_script(&self.handle, spec, argv)
+            || is_publish(spec)
+            || spec.id == CommandId::PfCount
+    }
+
     /// Ends a request whose reply begins at `mark`. `wanted` is the `CLIENT REPLY` mode from before it.
     pub(super) fn end_hooks(&mut self, spec: Option<&CommandSpec>, wanted: Replies, mark: Mark) {
-        // `CLIENT REPLY ON` is always answered.
-        if wanted != Replies::On && self.session.replies != Replies::On {
+        // `CLIENT REPLY ON` is always answered. As in Redis, the confirmation of a subscription counts as a message.
+        let is_confirmation = || {
+            spec.is_some_and(confirms_subscriptions)
+                && !self.multi.is_open()
+                && !self.batch.is_error_since(mark)
+        };
+        if wanted != Replies::On && self.session.replies != Replies::On && !is_confirmation() {
             self.batch.mute_since(mark);
         }
         if self.session.replies == Replies::SkipThis {
@@ -191,4 +203,9 @@ impl Connection {
             tracking.caching_override = false;
         }
     }
+}
+
+fn confirms_subscriptions(spec: &CommandSpec) -> bool {
+    use CommandId::{PSubscribe, PUnsubscribe, SSubscribe, SUnsubscribe, Subscribe, Unsubscribe};
+    matches!(spec.id, Subscribe | PSubscribe | SSubscribe | Unsubscribe | PUnsubscribe | SUnsubscribe)
 }

@@ -34,7 +34,7 @@ use crate::search::is_query;
 use crate::worker::ShardHandle;
 
 const BETWEEN_KEYS: &str = carousel_shard::sharding_error!(
-    "on the proxy port, KEYS, SCAN, DBSIZE and RANDOMKEY must come before or after the commands on \
+    "in a sharded database, KEYS, SCAN, DBSIZE and RANDOMKEY must come before or after the commands on \
                             keys, and a flush after them"
 );
 
@@ -45,7 +45,8 @@ const FLUSHALL_BEFORE_KEYS: &str =
 const BATCH_IN_EXEC: &str =
     carousel_shard::sharding_error!("ERR CO.EXEC over several slots is not allowed inside a transaction");
 
-const DEBUG_IN_EXEC: &str = "ERR this DEBUG subcommand is not allowed inside a transaction on the proxy port";
+const DEBUG_IN_EXEC: &str =
+    "ERR this DEBUG subcommand is not allowed inside a transaction where a cluster answers as one server";
 
 const TWO_USERS: &str =
     "its scripts or searches would run as different users. Log in before the first of them";

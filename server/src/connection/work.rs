@@ -201,7 +201,12 @@ impl Connection {
                 alone(Box::pin(self.proxy.execute_scoped(scoped, command, &mut self.session, false)).await),
                 0,
             ),
-            Task::Debug => timed(alone(debug::execute(handle, caller, command).await?)),
+            Task::Debug => {
+                let relay = async |commands: Vec<_>| self.proxy.execute_all(commands.into_iter()).await;
+                timed(alone(
+                    debug::execute(handle, caller, command, self.session.is_proxy().then_some(relay)).await?,
+                ))
+            }
             Task::Migrate => {
                 timed(Box::pin(migrate::execute(handle, caller, command, &mut poll_gone)).await?)
             }

@@ -17,15 +17,16 @@ use crate::worker::{ShardHandle, Stopped};
 const PIECE_KEYS: usize = 512;
 const PIECE_BYTES: usize = 256 << 10;
 
-/// Executes the subcommand and returns its reply.
+/// Executes the subcommand and returns its reply. A connection that relays has `relay`, which executes commands at their primaries.
 pub(crate) async fn execute(
     handle: &Rc<ShardHandle>,
     caller: Caller,
     command: &OwnedCommand,
+    relay: Option<impl AsyncFn(Vec<OwnedCommand>) -> Vec<Vec<u8>>>,
 ) -> Result<Vec<u8>, Failure> {
     let args: Vec<_> = command.argv().iter().map(<[u8]>::to_vec).collect();
     match args[1].to_ascii_uppercase().as_slice() {
-        b"POPULATE" => populate(handle, caller, command, &args[2..]).await,
+        b"POPULATE" => populate(handle, caller, command, &args[2..], relay).await,
         b"DIGEST" => digest(handle, caller).await,
         b"LOADAOF" => load_log(handle, caller).await,
         _ => reload(handle, caller, &args[2..]).await,
@@ -38,6 +39,7 @@ async fn populate(
     caller: Caller,
     command: &OwnedCommand,
     args: &[Vec<u8>],
+    relay: Option<impl AsyncFn(Vec<OwnedCommand>) -> Vec<Vec<u8>>>,
 ) -> Result<Vec<u8>, Failure> {
     let number = |text: &Vec<u8>| {
         let number = parse_i64(text).and_then(|number| usize::try_from(number).ok());
@@ -49,7 +51,7 @@ async fn populate(
     if size > handle.settings().bulk_bytes_max {
         return Err(Failure::error("ERR string exceeds maximum allowed size (proto-max-bulk-len)"));
     }
-    if !handle.may_cross_slots() {
+    if relay.is_none() && !handle.may_cross_slots() {
         return Err(Failure::error(CROSS_SLOT));
     }
     let piece_keys = (PIECE_BYTES / (prefix.len() + size).max(1)).clamp(1, PIECE_KEYS);
@@ -63,19 +65,28 @@ async fn populate(
     };
     for from in (0..count).step_by(piece_keys) {
         let commands: Vec<_> = (from..count.min(from + piece_keys)).map(set).collect();
-        let footprint =
-            Footprint::of(handle, commands.iter().map(|command| (command.spec, command.argv())), []);
-        let mut transaction = Transaction::begin(handle, caller, footprint).await?;
-        let error = commands
-            .iter()
-            .map(|command| transaction.reply_to(command))
-            .find(|reply| reply.starts_with(b"-"));
-        if let Some(error) = handle.released(&transaction.finish()).await.err().or(error) {
+        let replies = match &relay {
+            Some(relay) => relay(commands).await,
+            None => execute_here(handle, caller, &commands).await?,
+        };
+        if let Some(error) = replies.into_iter().find(|reply| reply.starts_with(b"-")) {
             return Ok(error);
         }
         current::yield_now().await;
     }
     Ok(reply_of(caller.version, |out| out.ok()))
+}
+
+/// Executes commands as one transaction. Returns their replies, or the error of its commit.
+async fn execute_here(
+    handle: &Rc<ShardHandle>,
+    caller: Caller,
+    commands: &[OwnedCommand],
+) -> Result<Vec<Vec<u8>>, Refusal> {
+    let footprint = Footprint::of(handle, commands.iter().map(|command| (command.spec, command.argv())), []);
+    let mut transaction = Transaction::begin(handle, caller, footprint).await?;
+    let replies = commands.iter().map(|command| transaction.reply_to(command)).collect();
+    Ok(handle.released(&transaction.finish()).await.map_or_else(|error| vec![error], |()| replies))
 }
 
 /// Locks all slots, so that nothing changes between two steps. Commands without keys still run.

@@ -25,7 +25,7 @@ use super::footprint::Footprint;
 use super::messages::Underway;
 use super::migrate_target::PollGone;
 use super::observe::{Observer, seen};
-use super::script::Program;
+use super::script::{Program, is_read_only_script};
 use super::search::{begin_with_indexes, may_search};
 use super::session::{detached_session, execute_in_session};
 use super::transaction::Transaction;
@@ -228,11 +228,7 @@ pub(crate) async fn execute_relayed(
         (request.slot, handle.owner(request.slot), request.spec.id == CommandId::Exec);
     let commands = if is_exec { options.queued } else { vec![request.into()] };
     let mut footprint = Footprint { until_ns: Some(until_ns), ..Footprint::in_slot(handle, &commands, slot) };
-    // Only a script with a shebang has flags, and finding one by its source takes a digest.
-    let may_have_flags = is_script(request.spec)
-        && (request.spec.id != CommandId::Eval || request.argv.get(1).starts_with(b"#!"));
-    footprint.writes &= !(may_have_flags
-        && Program::find(handle, request.spec, request.argv).is_ok_and(|it| it.is_read_only));
+    footprint.writes &= !is_read_only_script(handle, request.spec, request.argv);
     let may_reserve = shard == handle.id && handle.has_other_members();
     let searching = commands.iter().find(|command| may_reserve && may_search(handle, seen(command)));
     let (mut transaction, _indexes) = match searching {

@@ -60,15 +60,19 @@ fn route_other(plan: Plan, spec: &'static CommandSpec, argv: Argv<'_>, database:
     let is = |name: &str| argv.len() > 1 && argv.get(1).eq_ignore_ascii_case(name.as_bytes());
     Some(match spec.id {
         CommandId::Cluster | CommandId::ClusterScan => Remote::Refused(NO_CLUSTER),
-        CommandId::SwapDb => Remote::Refused("ERR SWAPDB is not available on the proxy port"),
-        CommandId::Migrate => Remote::Refused("ERR MIGRATE is not available on the proxy port"),
+        CommandId::SwapDb => {
+            Remote::Refused("ERR SWAPDB is not available where a cluster answers as one server")
+        }
+        CommandId::Migrate => {
+            Remote::Refused("ERR MIGRATE is not available where a cluster answers as one server")
+        }
         CommandId::Client if ["PAUSE", "UNPAUSE", "KILL", "LIST", "UNBLOCK"].into_iter().any(is) => {
             Remote::Nodes
         }
         CommandId::Client if is("TRACKING") && argv.get(2).eq_ignore_ascii_case(b"ON") => Remote::Track,
         CommandId::Debug if spec.place_for(argv) == Place::Slot => one_slot(argv.skip(2).iter()).map_or(
             Remote::Refused(carousel_shard::sharding_error!(
-                "ERR on the proxy port, DEBUG takes the keys of one slot"
+                "ERR in a sharded database, DEBUG takes the keys of one slot"
             )),
             |slot| Remote::Slot(database.place(slot)),
         ),

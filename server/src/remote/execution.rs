@@ -283,7 +283,8 @@ impl Execution {
         {
             self.sources.get(&digest.into()).into_iter().for_each(|source| script::cache(handle, source));
         }
-        let writes = commands_of(requests, self.next).any(|(spec, ..)| may_write(spec));
+        let writes = commands_of(requests, self.next)
+            .any(|(spec, argv, _)| may_write(spec) && !script::is_read_only_script(handle, spec, argv));
         let (options, request, start) =
             (requests.take_options(self.next), requests.get(self.next), results.out.len());
         let (waiter, is_part, spec) = (options.waiter, options.is_part, request.spec);

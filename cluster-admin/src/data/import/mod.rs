@@ -17,6 +17,7 @@ mod preflight;
 mod replica;
 mod report;
 mod scan;
+mod settings;
 mod shared;
 mod slots;
 mod snapshot;

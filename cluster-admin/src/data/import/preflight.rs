@@ -61,6 +61,7 @@ pub(super) async fn check(import: &Import, source: &Source, primaries: &[Primary
     if source.product == Product::Carousel {
         warn_of_modes(import, source).await;
     }
+    Box::pin(super::settings::compare(import, source.client(&primaries[0].node).await?)).await?;
     warn_of_users(import, source, &primaries[0].node).await
 }
 

@@ -29,6 +29,19 @@ pub fn check(nodes: &[Node], report: &mut Report) {
         check_certificates(node, report);
         check_password(node, report);
     }
+    check_overridden_passwords(nodes, report);
+}
+
+fn check_overridden_passwords(nodes: &[Node], report: &mut Report) {
+    let overridden = nodes.iter().filter(|node| node.number("carousel_requirepass_overridden") == Some(1));
+    let addresses: Vec<_> = overridden.map(|node| &*node.address).collect();
+    if !addresses.is_empty() {
+        report.notes.push(format!(
+            "The requirepass in the flags or file of {} is ignored, because server-scope is cluster and the cluster has stored its own. To \
+             change the password, run 'cluster-admin config set requirepass PASSWORD --rewrite'. If the stored one is right, correct the files.",
+            addresses.join(", ")
+        ));
+    }
 }
 
 fn check_certificates(node: &Node, report: &mut Report) {

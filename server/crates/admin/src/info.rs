@@ -200,6 +200,9 @@ fn server(text: &mut Text, facts: &Facts<'_>) {
     }
     text.line("carousel_node_id", node.map().me);
     text.line("carousel_peer_port", settings.peer_port());
+    if node.is_own_password_overridden() {
+        text.line("carousel_requirepass_overridden", 1);
+    }
     if let Some(expires_s) = node.tls.load().expires_unix_s() {
         text.line("carousel_tls_cert_expires_in_seconds", expires_s.saturating_sub(unix_s));
     }

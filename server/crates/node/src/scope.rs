@@ -12,13 +12,31 @@ use parking_lot::Mutex;
 use crate::NodeView;
 use crate::metrics::ClusterCounters;
 
-#[derive(Default)]
 pub struct Scope {
     is_cluster: AtomicBool,
     pub counters: Mutex<ClusterCounters>,
+    /// The `requirepass` of the node's flags or file.
+    own_password: Mutex<Option<Vec<u8>>>,
+    /// The log has said that the cluster overrides it.
+    has_warned: AtomicBool,
 }
 
 impl Scope {
+    /// The scope of a node that starts with these settings.
+    pub(crate) fn new(settings: &Settings) -> Self {
+        Self {
+            is_cluster: AtomicBool::new(false),
+            counters: Mutex::default(),
+            own_password: Mutex::new(settings.password()),
+            has_warned: AtomicBool::new(false),
+        }
+    }
+
+    /// The node's file has these settings now.
+    pub(crate) fn note_rewrite(&self, settings: &Settings) {
+        *self.own_password.lock() = settings.password();
+    }
+
     /// Whether the node's cluster has stored `server-scope cluster`. The node's own setting only proposes that.
     pub fn is_cluster(&self) -> bool {
         self.is_cluster.load(Ordering::Relaxed)
@@ -55,6 +73,26 @@ impl NodeView {
                 client.kill();
                 client.wake();
             }
+        }
+    }
+
+    /// Whether the node's flags or file have a `requirepass` that does not log in, because the cluster has stored another.
+    pub fn is_own_password_overridden(&self) -> bool {
+        let is_invalid =
+            |password: &Vec<u8>| !self.acl.table.load().default_user().user.has_password(password);
+        self.scope.is_cluster() && self.scope.own_password.lock().as_ref().is_some_and(is_invalid)
+    }
+
+    /// Logs once when that has become so. Call it only while the users are current.
+    pub fn warn_of_overridden_password(&self) {
+        // A cluster without any password has its own warning.
+        let is_overridden = self.is_own_password_overridden() && !self.acl.table.load().is_open();
+        if !self.scope.has_warned.swap(is_overridden, Ordering::Relaxed) && is_overridden {
+            tracing::warn!(
+                "the requirepass in this node's flags or file is ignored, because server-scope is cluster and the cluster has stored \
+                 another password. To change the password, run 'cluster-admin config set requirepass PASSWORD'. If the stored one is \
+                 right, correct the file"
+            );
         }
     }
 

@@ -103,6 +103,7 @@ pub struct NodeView {
     pub search: crate::search::Search,
     /// What each shard takes of `maxmemory`.
     pub memory_board: MemoryBoard,
+    pub(crate) shared_limits: crate::budget::SharedLimits,
     /// Whether the shards are defragmenting.
     pub defrag: crate::defrag::Defragmentation,
     /// Which transactions on several shards are in all their logs.
@@ -186,6 +187,7 @@ impl NodeView {
     pub fn new(settings: Settings, map: MapView, shard_count: u16, process: ProcessIdentity) -> Self {
         Self {
             renames: settings.renames.clone(),
+            scope: crate::scope::Scope::new(&settings),
             settings: Published::new(settings),
             tls: SharedTls::default(),
             map: Published::new(map),
@@ -193,7 +195,6 @@ impl NodeView {
             slot_moves: crate::slot_moves::SharedSlotMoves::default(),
             shards: (0..shard_count).map(|_| Arc::default()).collect(),
             peer_keys: Default::default(),
-            scope: Default::default(),
             liveness: Liveness::new(shard_count),
             clients: Arc::default(),
             process,
@@ -204,6 +205,7 @@ impl NodeView {
             acl: crate::users::Acl::default(),
             scripts: Scripts::default(),
             memory_board: MemoryBoard::new(shard_count),
+            shared_limits: crate::budget::SharedLimits::new(shard_count),
             defrag: Default::default(),
             commit_board: CommitBoard::default(),
             cluster_stats: ClusterStats::default(),
@@ -456,7 +458,8 @@ impl NodeView {
 
     /// Rewrites the configuration file with the settings in force.
     pub fn rewrite_settings(&self) -> Result<(), carousel_settings::RewriteError> {
-        carousel_settings::rewrite_file(&self.settings.load())
+        let settings = self.settings.load();
+        carousel_settings::rewrite_file(&settings).inspect(|()| self.scope.note_rewrite(&settings))
     }
 }
 

@@ -121,7 +121,7 @@ impl Client {
             }
             _ => {
                 return Err(format!(
-                    "ERR unknown command '{name}', or wrong number of arguments. This is a Sentinel port; keys are on the proxy port"
+                    "ERR unknown command '{name}', or wrong number of arguments. This is a Sentinel port; keys are on the port that SENTINEL MASTERS names"
                 ));
             }
         }

@@ -43,7 +43,7 @@ impl Sentinel {
                 has_closed = true;
                 // Several clients ask a Sentinel again only after a disconnect.
                 tracing::warn!(
-                    "this node is cut off from its cluster: closing the connections of its proxy port"
+                    "this node is cut off from its cluster: closing the connections whose requests it relays"
                 );
                 self.view.clients.close_proxy_connections();
             }

@@ -164,6 +164,8 @@ with_blank! {
         pub maxmemory_eviction_tenacity: u32,
         /// How slowly the counters of uses grow.
         pub lfu_log_factor: u32,
+        /// Keys have idle times under policies that do not need them.
+        pub keep_idle_time: bool,
         /// Minutes after which the counters of uses shrink; 0 for never.
         pub lfu_decay_time_min: u32,
         /// Move values out of partly used pages.
@@ -417,6 +419,7 @@ impl Settings {
                 log_factor: self.lfu_log_factor,
                 decay_minutes: self.lfu_decay_time_min,
             },
+            _ if self.keep_idle_time => Tracking::Recency,
             EvictionPolicy::NoEviction
             | EvictionPolicy::AllKeysRandom
             | EvictionPolicy::VolatileRandom

@@ -54,14 +54,14 @@ const OTHER_SLOT: &str = "ERR Script attempted to access keys that do not hash t
 const OTHER_NODE: &str = "ERR Script attempted to access a non local key in a cluster node";
 const WHOLE_KEYSPACE: &str = "ERR In a cluster a script uses one slot, so it cannot run this command on all keys. To lift this limit, run 'cluster-admin mode standalone'";
 const UNDECLARED: &str = carousel_shard::sharding_error!(
-    "ERR On the proxy port a script that has written or published can use only the slot of its \
+    "ERR In a sharded database a script that has written or published can use only the slot of its \
                           declared keys. Pass all its keys in KEYS"
 );
 const FLUSHALL_IN_SCRIPT: &str =
     "ERR A script cannot run FLUSHALL in an unsharded database. Use FLUSHDB, or send it outside the script";
 const KILLED: &str = "ERR Script killed by user with SCRIPT KILL...";
 const ALL_KEYS_ON_PROXY: &str =
-    carousel_shard::sharding_error!("ERR On the proxy port a script cannot run this command on all keys");
+    carousel_shard::sharding_error!("ERR In a sharded database a script cannot run this command on all keys");
 
 pub(super) struct Host<'a> {
     handle: Rc<ShardHandle>,

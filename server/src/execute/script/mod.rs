@@ -23,7 +23,7 @@ use carousel_shard::Refusal;
 use carousel_shard::command::{Caller, OwnedCommand};
 
 use self::host::Host;
-pub(crate) use self::program::{Program, cache, cached};
+pub(crate) use self::program::{Program, cache, cached, is_read_only_script};
 use super::context::{Context, Keyspace, Restart};
 use super::coroutine::{Stack, Suspender};
 use super::footprint::Footprint;

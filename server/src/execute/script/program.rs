@@ -9,7 +9,7 @@ use carousel_protocol::resp::number::parse_i64;
 use carousel_protocol::resp::{Argv, Version};
 use carousel_script::{Engine, Flags, Function, Host, Mentions, RunHistory, Script};
 
-use crate::plan::may_write;
+use crate::plan::{is_script, may_write};
 use crate::worker::ShardHandle;
 
 thread_local! {
@@ -42,6 +42,14 @@ pub(crate) fn cached(handle: &ShardHandle, digest: &[u8]) -> Option<Rc<Script>> 
 /// Adds a script to the cache, as `EVAL` does. If that fails, its `EVALSHA` gets `NOSCRIPT`.
 pub(crate) fn cache(handle: &ShardHandle, source: &[u8]) {
     let _ = SCRIPTS.with_borrow_mut(|scripts| scripts.by_source(&handle.node.scripts, source));
+}
+
+/// Whether a command runs a script or a function that has the flag `no-writes`, or runs it read-only.
+pub(crate) fn is_read_only_script(handle: &ShardHandle, spec: &CommandSpec, argv: Argv<'_>) -> bool {
+    // Only a script with a shebang has flags, and finding one by its source takes a digest.
+    is_script(spec)
+        && (spec.id != CommandId::Eval || argv.get(1).starts_with(b"#!"))
+        && Program::find(handle, spec, argv).is_ok_and(|program| program.is_read_only)
 }
 
 impl Program {

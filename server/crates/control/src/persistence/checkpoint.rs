@@ -38,6 +38,9 @@ use crate::tasks::{join_all, spawn};
 const RETRY_PAUSE: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(60));
 /// The same where writes wait for it.
 const URGENT_PAUSE: Duration = Duration::from_secs(1);
+
+const NO_DUMP: &str = "SAVE and BGSAVE write this node's own checkpoint, and no dump.rdb. For a backup, run 'cluster-admin backup DIR'. \
+                       For a file that Redis can load, run 'cluster-admin export --rdb FILE'";
 /// No checkpoint is taken to save a start less memory than this.
 const PEAKS_BYTES_MIN: u64 = 16 << 20;
 
@@ -110,6 +113,11 @@ impl Checkpoints {
     /// Answers SAVE, BGSAVE and BGREWRITEAOF in Redis' words.
     pub(crate) async fn answer(self: &Arc<Self>, request: SaveRequest) -> Result<String, CheckpointError> {
         use CheckpointKind::{Rewrite, Save};
+        if matches!(request, SaveRequest::Save | SaveRequest::BgSave { .. } | SaveRequest::BgSaveLater) {
+            // A backup job for Redis would go on copying an old file.
+            static HINT: std::sync::Once = std::sync::Once::new();
+            HINT.call_once(|| tracing::warn!("{NO_DUMP}"));
+        }
         let running = self.view.persistence.running();
         match (request, running) {
             (SaveRequest::Save, None) => self.take(Save).await.map(|()| "OK".into()),

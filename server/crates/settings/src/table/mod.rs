@@ -222,6 +222,10 @@ pub const TABLE: &[SettingSpec] = &[
     live("lfu-decay-time", "1", number!(Integer, lfu_decay_time_min, 0, i32::MAX))
         .unit("min")
         .doc("Idle time after which an access counter of the `*-lfu` policies drops by one. 0 means never."),
+    live("keep-idle-time", "no", yes_no!(keep_idle_time)).doc(
+        "Records when each key was last used, also under policies that do not need it. Otherwise `OBJECT IDLETIME` counts from \
+         its first call. It takes 3 to 4 bytes per key.",
+    ),
     live(
         "maxmemory-clients",
         "0",

@@ -144,6 +144,9 @@ impl UserStore {
         let has_joined = is_current && self.is_lone.swap(false, Ordering::Relaxed);
         let is_cluster = if is_current { has_cluster_scope(&state) } else { local.has_cluster_scope };
         self.view.publish_users_in_scope(&on_disk.with_declared(users), has_joined, is_cluster);
+        if incarnation_of(&state, self.me, self.process).is_some() {
+            self.view.warn_of_overridden_password();
+        }
     }
 
     /// Whether the node has users from its time as a lone node that no cluster has been offered.

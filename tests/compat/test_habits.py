@@ -1,5 +1,6 @@
 """What users of Redis rely on without thinking of it works in a standalone cluster, or gets a word of warning."""
 
+import hashlib
 import os
 import time
 
@@ -30,6 +31,14 @@ def test_a_pause_of_writes_lets_scripts_run_that_cannot_write(trio):
             client.send(["EVAL", "return 1", 0])
             assert not client.has_input(0.1)
             assert (operator.call("CLIENT", "UNPAUSE"), client.reply()) == ("OK", 1)
+
+
+def test_a_pause_caches_no_script_of_a_client_without_a_login(tmp_path, stop_servers):
+    node = harness.carousel(tmp_path, settings=["--requirepass", "secret"]).start()
+    with Client(node.port) as operator, Client(node.port) as stranger:
+        assert operator.pipeline(["AUTH", "secret"], ["CLIENT", "PAUSE", 200, "WRITE"]) == ["OK", "OK"]
+        assert stranger.call("EVAL", NO_WRITES, 1, "paused").text.startswith("NOAUTH")
+        assert operator.call("SCRIPT", "EXISTS", hashlib.sha1(NO_WRITES.encode()).hexdigest()) == [0]
 
 
 @pytest.mark.parametrize("protocol", [2, 3])

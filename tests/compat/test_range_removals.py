@@ -2,6 +2,7 @@
 
 import json
 import shutil
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -38,6 +39,17 @@ def test_replicas_and_a_restarted_primary_remove_the_same_members_by_short_recor
     with failed(cluster, primary):
         eventually("a replica serves", lambda: ask(other.port, "ZRANGE", "jobs", 0, -1) == expected)
     cluster.admin("check", "--deep")
+
+
+def test_a_lone_node_makes_a_short_record_on_each_thread(tmp_path):
+    node = harness.carousel(tmp_path, shards=3).start()
+    with ExitStack() as stack:
+        for client in [stack.enter_context(Client(node.port)) for _ in range(6)]:
+            fill(client, 2000)
+            before = int(info(node, "persistence")["aof_current_size"])
+            assert client.call("ZREMRANGEBYRANK", "jobs", 0, -2) == 1999
+            assert int(info(node, "persistence")["aof_current_size"]) - before < 200_000
+            assert client.call("DEL", "jobs") == 1
 
 
 def test_a_reader_of_the_feed_gets_the_members(tmp_path):

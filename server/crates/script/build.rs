@@ -3,6 +3,8 @@
 //! Lua interns every string, and hashes at most 32 of its bytes. Long keys that differ only in an id then collide, and a script's time
 //! grows with the square of their number. Redis makes the same change, so tables also have the same order as there.
 
+#![allow(clippy::disallowed_methods, reason = "a build script is not part of the simulation")]
+
 use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::{env, fs};

@@ -176,7 +176,10 @@ impl Connection {
 
     /// Whether `CLIENT PAUSE WRITE` holds a command up.
     fn counts_as_write(&self, spec: &CommandSpec, argv: Argv<'_>) -> bool {
-        may_write(spec) && !is_read_only_script(&self.handle, spec, argv)
+        // Looking for a script's flags compiles and caches it.
+        let may_run =
+            || self.caller().user.is_some() && is_permitted(self.multi.limits(&self.session), spec, argv);
+        may_write(spec) && !(may_run() && is_read_only_script(&self.handle, spec, argv))
             || is_publish(spec)
             || spec.id == CommandId::PfCount
     }

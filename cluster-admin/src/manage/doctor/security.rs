@@ -38,7 +38,8 @@ fn check_overridden_passwords(nodes: &[Node], report: &mut Report) {
     if !addresses.is_empty() {
         report.notes.push(format!(
             "The requirepass in the flags or file of {} is ignored, because server-scope is cluster and the cluster has stored its own. To \
-             change the password, run 'cluster-admin config set requirepass PASSWORD --rewrite'. If the stored one is right, correct the files.",
+             change the password, run 'cluster-admin config set requirepass PASSWORD', with --rewrite if the nodes have files. If the \
+             stored one is right, correct the files.",
             addresses.join(", ")
         ));
     }

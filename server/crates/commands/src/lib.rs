@@ -45,6 +45,7 @@ pub use data::scan::{
     scan_cursor_slot, scan_slots, slot_cursor,
 };
 pub use data::sort::{looked_up_keys, looks_up_keys};
+pub use data::sorted_set::members_in_range;
 pub use data::stream::SplitRead;
 pub use effect::{
     Audience, DirtyFlag, Effect, EffectError, EffectIter, EffectSink, EffectsBuf, Interest, Items, ItemsBuf,

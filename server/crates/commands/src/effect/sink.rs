@@ -166,7 +166,7 @@ impl EffectSink {
     }
 
     /// See [`Self::allow_ranges`].
-    pub(crate) fn allows_ranges(&self) -> bool {
+    pub fn allows_ranges(&self) -> bool {
         self.allows_ranges
     }
 

@@ -141,7 +141,7 @@ impl Feed {
     pub(crate) fn add_copy(&mut self, cx: &Context<'_>, slot: SlotId, seq: Seq, effects: &[u8]) {
         let (entry, bytes_max) =
             (self.entry(cx.slots, slot, seq, true, effects), cx.config.options.limits.feed_bytes);
-        if let Some(feed) = self.live.as_mut().filter(|_| !has_ranges(effects)) {
+        if let Some(feed) = &mut self.live {
             feed.backlog.push(ENTRY_HEAD_BYTES_MAX + effects.len(), bytes_max, |chunk| entry.encode(chunk));
         }
     }

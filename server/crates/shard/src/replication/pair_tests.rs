@@ -3,10 +3,12 @@
 use std::sync::Arc;
 
 use carousel_cluster::config::{ClusterState, ConfigCommand, ConfigReply, apply};
-use carousel_commands::{Evicted, EvictionRules, Now, Order, Scope};
+use carousel_commands::{Effect, EffectIter, Evicted, EvictionRules, Now, Order, Scope};
+use carousel_protocol::feed::Entry;
 use carousel_protocol::resp::Version;
 use carousel_protocol::{Epoch, Incarnation, NodeId, ShardId, SlotRun};
 
+use crate::feed::FeedQuery;
 use crate::fixture::{LINK, SHARDS, SLOT, cluster_of};
 use crate::limits::FLUSH_WINDOW;
 use crate::slot::Serve;
@@ -239,4 +241,21 @@ fn a_superseded_process_commits_nothing_by_a_write_quorum_that_was_lowered_later
     pair.primary.peers().link_down(0);
     pair.end_turns();
     assert_eq!(pair.primary.slots[0].commit, committed);
+}
+
+#[test]
+fn a_replica_names_the_members_of_a_range_for_the_readers_that_only_it_has() {
+    let mut pair = Pair::new();
+    run(&mut pair.primary, &format!("ZADD {TAG} 1 a 2 b 3 c 4 d 5 e"));
+    pair.settle();
+    let start = pair.replica.read_feed(NOW, &FeedQuery::default()).unwrap();
+    assert_eq!(run(&mut pair.primary, &format!("ZREMRANGEBYSCORE {TAG} 2 4")), ":3|");
+    pair.settle();
+    let query =
+        FeedQuery { from: Some((start.run, start.offset)), with_copies: true, ..FeedQuery::default() };
+    let entries = pair.replica.read_feed(NOW, &query).unwrap().entries;
+    let entry = Entry::take(&mut &entries[..]).unwrap();
+    let effects: Vec<_> = EffectIter::new(entry.payload).flatten().collect();
+    let [(_, Effect::Unscore { members, .. })] = effects[..] else { panic!("{effects:?}") };
+    assert_eq!(Vec::from_iter(members.iter()), [b"b", b"c", b"d"]);
 }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use carousel_cluster::config::Feature;
 use carousel_cluster::controller::SlotReport;
 use carousel_cluster::planted::{Bug, is_planted};
-use carousel_commands::{EffectIter, Now};
+use carousel_commands::{Effect, EffectIter, EffectsBuf, Now, has_ranges, members_in_range};
 use carousel_protocol::{Epoch, NodeId, Seq, SlotId};
 use carousel_wal::record::{RecordHeader, RecordKind, decode_record, effects_of_checked};
 
@@ -282,13 +282,21 @@ impl Shard {
             }
             prefetched -= 1;
             let (next, record) = self.slots[index].replication_mut().pending.pop_front().expect("seen above");
-            if let Some(payload) = effects_of_checked(&record) {
-                self.apply_effects(slot, payload);
-            }
             // Whoever applies everything does not know that it is committed.
-            if self.feed.is_on() && seq != Seq(u64::MAX) {
-                let effects = effects_of_checked(&record).unwrap_or_default();
-                self.feed.add_copy(&context!(self), slot, next, effects);
+            let (is_fed, mut named) = (self.feed.is_on() && seq != Seq(u64::MAX), None);
+            let payload = effects_of_checked(&record);
+            if let Some(payload) = payload {
+                named = (is_fed && has_ranges(payload)).then(EffectsBuf::default);
+                self.apply_naming(slot, payload, named.as_mut());
+            }
+            if is_fed {
+                let named = named.map(|mut effects| effects.take());
+                self.feed.add_copy(
+                    &context!(self),
+                    slot,
+                    next,
+                    named.as_deref().or(payload).unwrap_or_default(),
+                );
             }
             self.slots[index].commit = next;
         }
@@ -296,10 +304,25 @@ impl Shard {
 
     /// Applies effects that were checked to decode.
     pub(crate) fn apply_effects(&mut self, slot: SlotId, payload: &[u8]) {
+        self.apply_naming(slot, payload, None);
+    }
+
+    /// As [`Self::apply_effects`]. `named` gets the effects for the feed, whose readers need the members of a removed range. A
+    /// primary that has just restarted does not know of those readers yet.
+    fn apply_naming(&mut self, slot: SlotId, payload: &[u8], mut named: Option<&mut EffectsBuf>) {
         let before = self.tables.used_bytes();
         let mut effects = EffectIter::new(payload);
         for effect in &mut effects {
             let (database, effect) = effect.expect("checked on arrival");
+            match (&mut named, effect) {
+                (None, _) => {}
+                (Some(named), Effect::UnscoreRange { key, first, last }) => {
+                    let at = self.tables.key_at(slot, database, key);
+                    let members = members_in_range(&self.tables, at, key, [first, last]);
+                    named.push(database, &Effect::Unscore { key, members: members.items() });
+                }
+                (Some(named), _) => named.push(database, &effect),
+            }
             self.tables.apply(slot, database, &effect);
         }
         if self.config.active() {

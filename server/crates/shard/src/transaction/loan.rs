@@ -128,6 +128,7 @@ impl Transactions<'_> {
             to.tables.imitate(&shard.tables);
             to.effects.set_recording(false);
             to.effects.set_event_classes(shard.effects.event_classes());
+            to.effects.allow_ranges(true);
             to.rules = Rules {
                 database_count: shard.config.options.databases,
                 requests: shard.rules,
@@ -135,6 +136,7 @@ impl Transactions<'_> {
             };
         }
         to.loans += 1;
+        to.effects.allow_ranges(to.effects.allows_ranges() && shard.effects.allows_ranges());
         let is_same_order = shard.tables.hasher().has_seed_of(to.tables.hasher());
         if shard.effects.audience() != 0 || shard.tables.has_coordination() || !is_same_order {
             to.effects.set_recording(true);

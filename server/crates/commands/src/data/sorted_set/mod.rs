@@ -20,6 +20,7 @@ pub(super) use self::pop::{End, ZmPop, pop_first, zmpop, zpop};
 use self::range::{By, Order, count, remove_range, reply_range, zrangestore};
 use self::scores::{rank, zcard, zmscore, zrandmember, zrem, zscan, zscore};
 use super::exec::{Exec, Outcome, view};
+use crate::Tables;
 use crate::effect::{Effect, ItemsBuf, Scored};
 use crate::keyspace::tables::KeyAt;
 
@@ -86,6 +87,17 @@ impl WithScores {
             reply.double(score);
         }
     }
+}
+
+/// The members that an [`Effect::UnscoreRange`] is about to remove from a complete copy of its key.
+pub fn members_in_range(tables: &Tables, at: KeyAt, key: &[u8], [first, last]: [Scored<'_>; 2]) -> ItemsBuf {
+    let mut members = ItemsBuf::new();
+    if let Ok(Some(set)) = view::<SortedSetRef<'_>>(tables.peek(at, key, 0))
+        && let [Some(first), Some(last)] = [first, last].map(|end| set.rank(tables.hasher(), end.pair().1))
+    {
+        set.iter_from(first).take(last + 1 - first).for_each(|(_, member)| members.push(member.as_bytes()));
+    }
+    members
 }
 
 /// Removes the members with these ranks from a key that was seen to be a sorted set.

@@ -108,6 +108,14 @@ pub enum Bug {
     WritePastFreeze,
     /// A shard applies a write of a change of mode again when it is repeated, or belongs to an earlier attempt.
     LateWriteIsApplied,
+    /// A primary answers its own client's read from uncommitted data.
+    UncommittedRead,
+    /// A read does not wait for the uncommitted deletion or flush of its key.
+    ReadPastRemoval,
+    /// A blocked client at the primary gets its reply although the commit is lost.
+    PopWithoutCommit,
+    /// A write that its client's node has executed directly is sent again without a look at the receipts.
+    DirectWriteRepeated,
 }
 
 #[cfg(feature = "planted")]

@@ -38,7 +38,8 @@ impl Shard {
         mut wait: impl FnMut(CommitWait),
     ) -> Result<(), Refusal> {
         if scope == Scope::Slot && consistency.0.is_plain() {
-            return self.execute(now, request, out, reserve_log).map(wait);
+            let hold = self.execute(now, request, out, reserve_log);
+            return hold.map(|hold| wait(self.slots.wait_of_read(request, hold)));
         }
         let reserve_log: &ReserveLog<'_> = &reserve_log;
         let waits = match scope {
@@ -397,6 +398,9 @@ impl Shard {
             if self.memory.tracks_growth() && !seen.is_empty() {
                 let (seq, bytes) = (self.slot(request.slot).last_seq.next(), self.tables.used_bytes());
                 self.memory.note_growth(&self.slots, request.slot, seq, bytes as i64 - bytes_before as i64);
+            }
+            if request.database.home().is_some() {
+                self.slots.note_changed_keys(request.slot);
             }
             self.record_having_seen(if reads_any_slot(request) { &[] } else { seen });
         }

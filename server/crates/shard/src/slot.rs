@@ -10,6 +10,7 @@ use carousel_wal::record::LogPosition;
 use crate::history::EpochHistory;
 use crate::key_set::KeySet;
 use crate::message::Probe;
+use crate::replication::changed_keys::ChangedKeys;
 use crate::walk::Walk;
 
 /// Index of a remote shard in `Primary::peers`: one that holds copies of slots led here.
@@ -188,6 +189,8 @@ pub struct Lead {
     pub followers: Vec<Follower>,
     /// The change of the set under way.
     pub change: Change,
+    /// Of an unsharded database that is being written.
+    pub(crate) changed_keys: Option<Box<ChangedKeys>>,
     /// A node outside the set may have got a copy in this epoch. It keeps that copy until the next one.
     pub(crate) had_newcomers: bool,
     /// The hand-over that an operator has asked this primary for.

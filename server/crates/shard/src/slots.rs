@@ -55,6 +55,7 @@ impl Slots {
             set: run.replicas.clone(),
             followers: Vec::new(),
             change: Change::None,
+            changed_keys: None,
             had_newcomers: false,
             request: None,
             round: 0,

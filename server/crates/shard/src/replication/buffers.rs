@@ -61,10 +61,14 @@ impl Primary {
     }
 }
 
-/// Shrinks the oversized queues of some slots.
+/// Shrinks the oversized queues of some slots, and frees what only open records need.
 pub(crate) fn shrink_slot_queues(slots: &mut Slots, indices: Range<usize>) {
-    for copy in slots.states[indices].iter_mut().filter_map(|slot| slot.replication.as_deref_mut()) {
+    for slot in &mut slots.states[indices] {
+        let Some(copy) = slot.replication.as_deref_mut() else { continue };
         shrink(&mut copy.pending);
+        if let Some(lead) = copy.lead.as_mut().filter(|_| slot.last_seq <= slot.commit) {
+            lead.changed_keys = None;
+        }
     }
 }
 

@@ -3,6 +3,7 @@
 
 pub(crate) mod batching;
 pub(crate) mod buffers;
+pub(crate) mod changed_keys;
 pub(crate) mod commit;
 pub(crate) mod confirm;
 pub mod digest;

@@ -116,6 +116,7 @@ impl Shard {
             self.follow_checkpoint(index, payload);
         }
         let Some(lead) = self.slots[index].lead_mut() else { return };
+        lead.changed_keys.iter_mut().for_each(|changed| changed.note(seq, effects));
         self.turn.tails.push((index, seq, start..end));
         if self.primary.replicate(&self.config, lead, &header, &self.turn.log[start..end]) {
             self.transfers.pass_on(&mut context!(self), &mut self.primary, slot, payload);

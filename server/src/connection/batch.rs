@@ -5,11 +5,12 @@ use std::ops::Range;
 
 use carousel_node::limits;
 use carousel_protocol::ShardId;
-use carousel_relay::{Fate, RequestId};
+use carousel_relay::RequestId;
 use carousel_shard::CommitWait;
 
 use super::bounds::reuse;
-use crate::worker::Released;
+use crate::remote::Relay;
+use crate::worker::{Released, Since};
 
 /// Replies in request order.
 #[derive(Default)]
@@ -28,6 +29,12 @@ pub(super) struct Batch {
 #[derive(Clone, Copy)]
 pub(super) enum Pending {
     Commit(ShardId, CommitWait),
+    /// One commit of a [direct](super::direct) request. If it fails, the relay makes the reply instead.
+    Direct {
+        id: RequestId,
+        wait: (ShardId, CommitWait),
+        is_last: bool,
+    },
     /// The relay has it. A muted one is dropped.
     Relayed {
         id: RequestId,
@@ -48,6 +55,15 @@ impl Batch {
     pub(super) fn add_wait(&mut self, shard: ShardId, wait: CommitWait, start: usize) {
         if wait != CommitWait::None {
             self.pending.push_back((Pending::Commit(shard, wait), start..self.out.len()));
+        }
+    }
+
+    /// Makes the reply in `out[start..]`, of a direct request, wait for at least one commit.
+    #[inline]
+    pub(super) fn add_direct(&mut self, id: RequestId, waits: &[(ShardId, CommitWait)], start: usize) {
+        for (index, &wait) in waits.iter().enumerate() {
+            let pending = Pending::Direct { id, wait, is_last: index + 1 == waits.len() };
+            self.pending.push_back((pending, start..self.out.len()));
         }
     }
 
@@ -86,19 +102,20 @@ impl Batch {
         self.out.len() + self.request_bytes + self.pending.len() * size_of::<(Pending, Range<usize>)>()
     }
 
-    /// Moves replies to `ready`. Returns whether all are there, and the batch is empty again. `outcome` is that of a commit wait, and
-    /// `take` appends a relayed reply. Either gives `None` while the reply must wait.
+    /// Moves replies to `ready`. Returns whether all are there, and the batch is empty again. `outcome` is that of a commit wait, or
+    /// `None` while it goes on. A relayed reply is taken only if `has_room` allows that.
     #[inline]
     pub(super) fn settle(
         &mut self,
         ready: &mut Vec<u8>,
         outcome: impl Fn(ShardId, CommitWait) -> Option<Released>,
-        mut take: impl FnMut(RequestId, &mut Vec<u8>) -> Option<Fate>,
+        mut relay: Option<(&mut Relay, Since)>,
+        mut has_room: impl FnMut(&[u8]) -> bool,
     ) -> bool {
         while let Some(&(pending, Range { start, end })) = self.pending.front() {
             match pending {
                 // Another wait of the same reply has failed.
-                Pending::Commit(..) if start < self.done => {}
+                Pending::Commit(..) | Pending::Direct { .. } if start < self.done => {}
                 Pending::Commit(shard, wait) => {
                     let Some(outcome) = outcome(shard, wait) else { return false };
                     if let Err(error) = outcome {
@@ -106,9 +123,29 @@ impl Batch {
                         ready.extend(error);
                     }
                 }
+                Pending::Direct { id, wait: (shard, wait), is_last } => {
+                    let (relay, since) = relay.as_mut().expect("it has the request");
+                    if relay.sender.is_direct(id) {
+                        match outcome(shard, wait) {
+                            None if !relay.has_left_direct_slot(*since) => return false,
+                            Some(Ok(())) if is_last => relay.commit_direct(id),
+                            Some(Ok(())) => {}
+                            None | Some(Err(_)) => {
+                                relay.lose_direct(*since);
+                                continue;
+                            }
+                        }
+                    } else {
+                        ready.extend_from_slice(&self.out[std::mem::replace(&mut self.done, end)..start]);
+                        self.pending[0] = (Pending::Relayed { id, is_muted: false }, end..end);
+                        continue;
+                    }
+                }
                 Pending::Relayed { id, is_muted } => {
+                    let (relay, _) = relay.as_mut().expect("it has the request");
                     ready.extend_from_slice(&self.out[std::mem::replace(&mut self.done, end)..start]);
-                    if if is_muted { take(id, &mut Vec::new()) } else { take(id, ready) }.is_none() {
+                    let (has_room, mut muted) = (has_room(ready), Vec::new());
+                    if !has_room || relay.take(id, if is_muted { &mut muted } else { ready }).is_none() {
                         return false;
                     }
                 }
@@ -145,7 +182,8 @@ mod tests {
     /// The lines of the replies, if they may be sent.
     fn settled(batch: &mut Batch, shard: &Shard, is_overdue: bool) -> Option<Vec<String>> {
         let mut ready = Vec::new();
-        let is_settled = batch.settle(&mut ready, |_, wait| outcome_on(shard, wait, is_overdue), |_, _| None);
+        let is_settled =
+            batch.settle(&mut ready, |_, wait| outcome_on(shard, wait, is_overdue), None, |_| true);
         is_settled.then(|| String::from_utf8(ready).unwrap().lines().map(String::from).collect())
     }
 

@@ -7,6 +7,7 @@ mod batch;
 mod blocking;
 mod bounds;
 mod copy_reads;
+mod direct;
 mod dismissal;
 mod flush;
 mod hooks;

@@ -223,11 +223,12 @@ impl Outbox {
                 outcome
             };
             let unsent_bytes = if queue.has_backlog || queue.is_broken { 0 } else { queue.unsent_bytes };
-            let take = |id, ready: &mut Vec<u8>| {
+            let has_room = |ready: &[u8]| {
                 is_held_back |= unsent_bytes + ready.len() >= limits::BATCH_REPLY_BYTES_MAX;
-                relay.as_mut().filter(|_| !is_held_back)?.take(id, ready).inspect(|_| has_progressed = true)
+                !is_held_back
             };
-            if !batch.settle(&mut queue.ready, outcome, take) {
+            let relay = relay.as_deref_mut().zip(since.map(|(since, _)| since));
+            if !batch.settle(&mut queue.ready, outcome, relay, has_room) {
                 if let Some((since, has_waited)) = since.as_mut().filter(|_| is_held.get())
                     && !std::mem::replace(has_waited, true)
                     && start > 0
@@ -256,6 +257,7 @@ impl Outbox {
         if start > 0 || queue.ready.len() >= limits::READ_BYTES_MAX {
             self.release(queue);
         }
+        has_progressed |= relay.as_mut().is_some_and(|relay| std::mem::take(&mut relay.has_progressed));
         self.has_progressed.update(|before| before || has_progressed);
         is_held_back || relay.as_ref().is_some_and(|relay| relay.is_due())
     }

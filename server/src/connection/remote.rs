@@ -11,7 +11,7 @@ use carousel_protocol::resp::Argv;
 use carousel_relay::{ClientMarks, Fate, Options, Reach, RequestId, Traits};
 use carousel_shard::command::{Caller, OwnedCommand, Scope};
 use carousel_shard::databases::needs_proxy_port;
-use carousel_shard::{CommitWait, Refusal};
+use carousel_shard::{Refusal, Request};
 use futures::FutureExt as _;
 
 use super::input::Input;
@@ -19,11 +19,10 @@ use super::outbox::Outbox;
 use super::request::{Begun, Flow, later, refused};
 use super::serve::Connection;
 use super::work::Task;
-use crate::execute::command::{self, Terms};
 use crate::execute::observe::Observer;
 use crate::execute::session::execute_in_session;
 use crate::execute::{each_shard, error_reply};
-use crate::plan::{Plan, Remote, Target, is_script, is_write, route};
+use crate::plan::{Plan, Remote, Target, is_script, route};
 use crate::remote::{Relay, describe};
 
 /// What a request on several slots counts towards the bound of its connection. Few of those run at a time.
@@ -50,10 +49,12 @@ impl Connection {
         }
         self.copy_reads.interrupt();
         let described = match remote {
-            Remote::Slot(slot) if !is_write(spec) && self.read_here(now, slot, spec, argv) => {
-                return Ok(Begun::Replied);
+            Remote::Slot(slot) if !self.flushes_indexes(spec) => {
+                match self.run_directly(now, slot, spec, argv) {
+                    Some(begun) => return Ok(begun),
+                    None => (Reach::Slot(slot), Traits::of(spec)),
+                }
             }
-            Remote::Slot(slot) if !self.flushes_indexes(spec) => (Reach::Slot(slot), Traits::of(spec)),
             Remote::Publish if !self.is_monitored() => self.describe_message(),
             Remote::Subscribe if self.proxy.is_listening() && self.outbox.is_relay_idle() => {
                 return self.run_in_session(now, spec, argv);
@@ -76,6 +77,12 @@ impl Connection {
         };
         let has_options =
             is_script(spec) && (self.session.login.limits.is_some() || self.observer.is_tracking());
+        if is_script(spec)
+            && let Some(place) = self.direct_transaction(now, &described, (spec, argv), &[])
+        {
+            let options = self.user_name().map(|user| Options { user: Some(user), ..Options::default() });
+            return self.run_transaction_directly(now, (place, described.1), (spec, argv), options);
+        }
         self.pass_on(described, (spec, argv), has_options.then(Options::default));
         Ok(Begun::PassedOn)
     }
@@ -93,44 +100,6 @@ impl Connection {
             }
             _ => (Reach::Message, Traits::default()),
         }
-    }
-
-    /// Whether this node is the slot's primary, and no relayed request comes first.
-    #[inline]
-    pub(super) fn is_direct(&self, slot: SlotId) -> bool {
-        self.outbox.is_relay_idle()
-            && self.proxy.routes().target(slot).is_ok_and(|target| target.node.is_none())
-    }
-
-    /// Executes a read of committed data, which is never sent again and so needs no relay. Returns whether it has.
-    #[inline]
-    fn read_here(&mut self, now: Now, slot: SlotId, spec: &'static CommandSpec, argv: Argv<'_>) -> bool {
-        if !self.is_direct(slot) {
-            return false;
-        }
-        let handle = &self.handle;
-        let Ok(mut shard) = handle.enter_for(handle.owner(slot), Some(slot)) else { return false };
-        if shard.core.slots.is_open(slot) || shard.core.blocked.has_offers() {
-            return false;
-        }
-        let request = Caller { database: self.database, ..self.caller() }.request(spec, slot, argv);
-        let start = self.batch.out.len();
-        let mut waits = false;
-        let executed = command::execute(
-            &mut shard,
-            now,
-            Scope::Slot,
-            request,
-            Terms::default(),
-            &mut self.batch.out,
-            |wait| waits |= wait != CommitWait::None,
-        );
-        let is_done =
-            executed.is_ok() && !waits && self.batch.out.len() <= handle.settings().output_bytes_max;
-        if !is_done {
-            self.batch.out.truncate(start);
-        }
-        is_done
     }
 
     /// Refuses a command on keys of an unsharded or mixed database, unless the client has sent `CLIENT FORWARD ON`.
@@ -217,6 +186,11 @@ impl Connection {
         work(self.outbox.relay.borrow_mut().get_or_insert_with(new))
     }
 
+    /// See [`Options::user`].
+    fn user_name(&self) -> Option<String> {
+        self.session.login.limits.as_ref().map(|account| account.name.clone())
+    }
+
     /// See [`ClientMarks::author`].
     #[inline]
     fn author(&self) -> Option<u64> {
@@ -235,8 +209,6 @@ impl Connection {
         traits.write_quorum = self.session.write_quorum.filter(|_| traits.writes);
         self.copy_reads.interrupt();
         let slot = if let Reach::Slot(slot) = reach { slot } else { self.view.own_slot };
-        // The commands of an `EXEC` have their own databases.
-        let database = if spec.id == CommandId::Exec { self.database.plain() } else { self.database };
         let author = self.author().filter(|_| traits.writes);
         if author.is_some() || traits.carries_messages {
             options.get_or_insert_default();
@@ -251,16 +223,24 @@ impl Connection {
                 options.tracks_reads = tracker.is_some();
                 // An `EXEC` has chosen its user, because it may log in.
                 if spec.id != CommandId::Exec {
-                    options.user = self.session.login.limits.as_ref().map(|account| account.name.clone());
+                    options.user = self.user_name();
                 }
                 relay.observer.tracker = tracker.or(relay.observer.tracker.take());
             }
-            relay.add(
-                (reach, traits),
-                Caller { database, ..self.caller() }.request(spec, slot, argv),
-                options.as_ref(),
-            )
+            relay.add((reach, traits), self.relayed_request(spec, slot, argv), options.as_ref())
         })
+    }
+
+    #[inline]
+    pub(super) fn relayed_request<'a>(
+        &self,
+        spec: &'static CommandSpec,
+        slot: SlotId,
+        argv: Argv<'a>,
+    ) -> Request<'a> {
+        // The commands of an `EXEC` have their own databases.
+        let database = if spec.id == CommandId::Exec { self.database.plain() } else { self.database };
+        Caller { database, ..self.caller() }.request(spec, slot, argv)
     }
 
     /// As [`Self::relay`], and leaves a place for the reply in the batch.

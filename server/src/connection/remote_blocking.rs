@@ -5,6 +5,7 @@ use std::future::poll_fn;
 use std::task::Poll;
 use std::time::Duration;
 
+use carousel_cluster::planted::{Bug, is_planted};
 use carousel_commands::{DirtyFlag, block_timeout_ms, is_move, is_stream_read, must_wait};
 use carousel_protocol::command_table::CommandId;
 use carousel_protocol::{ShardId, SlotId};
@@ -268,7 +269,7 @@ impl Connection {
         for (_, wait) in &mut waits {
             *wait = wait.at_least(self.session.write_quorum.filter(|_| traits.writes));
         }
-        if handle.released(&waits).await.is_ok() {
+        if handle.released(&waits).await.is_ok() || is_planted(Bug::PopWithoutCommit) {
             return Ok(Woken::WithReply(reply));
         }
         let traits = Traits { is_sent_once: true, ..traits };

@@ -8,7 +8,7 @@
 use std::future::{Future, ready};
 
 use carousel_commands::data::exec::database_of;
-use carousel_commands::is_flush;
+use carousel_commands::{Now, is_flush};
 use carousel_protocol::command_table::{CommandId, CommandSpec, Group};
 use carousel_protocol::resp::{Argv, Version};
 use carousel_relay::{Options, Reach, Traits};
@@ -89,6 +89,7 @@ impl Connection {
     /// Relays an `EXEC`. The connection waits for it only if one of its commands needs the session.
     pub(super) fn relay_exec(
         &mut self,
+        now: Now,
         (spec, argv): (&'static CommandSpec, Argv<'_>),
         commands: Vec<OwnedCommand>,
     ) -> Flow {
@@ -123,7 +124,16 @@ impl Connection {
         // Its commands may have come with earlier batches.
         self.batch.request_bytes =
             self.batch.request_bytes.max(options.queued.iter().map(OwnedCommand::len_bytes).sum());
-        let id = self.pass_on((reach, Traits { has_sequel, ..traits }), (spec, argv), Some(options));
+        let described = (reach, Traits { has_sequel, ..traits });
+        if !has_sequel
+            && let Some(place) = self.direct_transaction(now, &described, (spec, argv), &options.queued)
+        {
+            if let Some(watch) = watch {
+                self.with_relay(|relay| relay.attach_to_next(Attached { watch: Some(watch), sequel: None }));
+            }
+            return self.run_transaction_directly(now, (place, traits), (spec, argv), Some(options));
+        }
+        let id = self.pass_on(described, (spec, argv), Some(options));
         if has_sequel || watch.is_some() {
             let (proxy, observer) = (self.proxy.clone(), self.observer.clone());
             let handle = self.handle.clone();

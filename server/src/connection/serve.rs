@@ -374,7 +374,9 @@ impl Connection {
             if !self.handle.node.renames.is_empty() {
                 window.translate(&self.handle.node.renames, parser, input);
             }
-            if !self.session.is_proxy() || self.database.home().is_some_and(|home| self.is_direct(home)) {
+            if !self.session.is_proxy()
+                || self.database.home().is_some_and(|home| self.direct_shard(home).is_some())
+            {
                 window.prefetch(input, &self.handle, self.database);
             }
             for n in 0..window.len() {

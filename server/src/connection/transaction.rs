@@ -118,7 +118,9 @@ impl Connection {
         let flow = match self.multi.take() {
             Queued::Nothing => return self.fail("ERR EXEC without MULTI"),
             Queued::Broken => self.fail(ABORTED),
-            Queued::Commands(commands) if self.session.is_proxy() => self.relay_exec((spec, argv), commands),
+            Queued::Commands(commands) if self.session.is_proxy() => {
+                self.relay_exec(now, (spec, argv), commands)
+            }
             Queued::Commands(commands) => {
                 match Exec::plan(&self.handle, commands, self.multi.watches(), self.caller(), &self.view) {
                     Some(exec) => self.exec_here(now, exec),

@@ -15,6 +15,7 @@ use carousel_shard::command::{OwnedCommand, Scope};
 use futures::future::LocalBoxFuture;
 
 use super::blocking::Answer;
+use super::direct::Running;
 use super::input::Input;
 use super::outbox::Outbox;
 use super::remote_exec::Part;
@@ -43,6 +44,7 @@ pub(super) enum Task {
     AtOwner(ShardId, Scope, SlotId),
     /// A script that has begun. It may hold locks, so it must go on at once.
     Script(LocalBoxFuture<'static, Result<Executed, Refusal>>),
+    Direct(Running),
     Exec(Exec),
     /// `WATCH` of keys whose shards are busy or on other nodes.
     Watch(Vec<KeyPlace>),
@@ -111,7 +113,8 @@ impl Connection {
                 _ => self.note_relayed_write(None),
             }
         }
-        let forwarded = matches!(task, Task::Exec(_) | Task::Script(_)).then(forwarded_by_thread);
+        let forwarded =
+            matches!(task, Task::Exec(_) | Task::Script(_) | Task::Direct(_)).then(forwarded_by_thread);
         match self.execute_task(&command, task, &mut spent_ns, input).await {
             Ok((reply, waits)) => {
                 if is_exec {
@@ -177,6 +180,11 @@ impl Connection {
                 }
             }
             Task::Script(running) => timed(running.await?),
+            Task::Direct(running) => {
+                let ended = running.await;
+                self.end_transaction(ended);
+                timed(alone(std::mem::take(&mut self.batch.out)))
+            }
             Task::Exec(exec) => {
                 is_saved = exec.commands().any(|command| self.is_saved_after(command.spec));
                 timed(

@@ -9,14 +9,14 @@ use carousel_admin::debug_refusal;
 use carousel_commands::{DirtyFlag, KeyPlace, Now};
 use carousel_node::clients::pubsub::PublicationId;
 use carousel_node::clients::session::Session;
-use carousel_protocol::ShardId;
 use carousel_protocol::command_table::{CommandId, Place};
 use carousel_protocol::resp::ReplyWriter;
+use carousel_protocol::{ShardId, SlotId};
 use carousel_relay::Options;
+use carousel_shard::Refusal;
 use carousel_shard::command::{Caller, OwnedCommand, Scope};
 use carousel_shard::distributed::REPLY_TOO_LONG;
 use carousel_shard::receipts::Stamp;
-use carousel_shard::{Refusal, Request};
 use futures::FutureExt as _;
 
 use super::command::may_visit;
@@ -220,15 +220,15 @@ fn needs_locks(plan: Plan) -> bool {
 pub(crate) async fn execute_relayed(
     handle: &Rc<ShardHandle>,
     (caller, observer): (Caller, &Observer),
-    (request, options): (Request<'_>, Options),
+    (command, slot, options): (OwnedCommand, SlotId, Options),
     (stamp, until_ns): (&mut Stamp, u64),
     out: &mut Vec<u8>,
 ) -> Result<Option<(Waits, Option<Underway>)>, Refusal> {
-    let (slot, shard, is_exec) =
-        (request.slot, handle.owner(request.slot), request.spec.id == CommandId::Exec);
-    let commands = if is_exec { options.queued } else { vec![request.into()] };
+    let (spec, shard, is_exec) = (command.spec, handle.owner(slot), command.spec.id == CommandId::Exec);
+    let is_read_only = is_read_only_script(handle, spec, command.argv());
+    let commands = if is_exec { options.queued } else { vec![command] };
     let mut footprint = Footprint { until_ns: Some(until_ns), ..Footprint::in_slot(handle, &commands, slot) };
-    footprint.writes &= !is_read_only_script(handle, request.spec, request.argv);
+    footprint.writes &= !is_read_only;
     let may_reserve = shard == handle.id && handle.has_other_members();
     let searching = commands.iter().find(|command| may_reserve && may_search(handle, seen(command)));
     let (mut transaction, _indexes) = match searching {
@@ -239,7 +239,7 @@ pub(crate) async fn execute_relayed(
         }
         None => (Transaction::begin(handle, caller, footprint).await?, None),
     };
-    if !is_script(request.spec) {
+    if !is_script(spec) {
         transaction.begin_exec();
     }
     let (now, start) = (transaction.now, out.len());

@@ -39,7 +39,7 @@ const PREFETCHED: usize = 16;
 /// # Errors
 /// This node does not know its user yet.
 #[inline]
-pub(super) fn caller_of(
+pub(crate) fn caller_of(
     handle: &ShardHandle,
     request: Request<'_>,
     options: &Options,
@@ -334,7 +334,7 @@ impl Execution {
                 let executed = Box::pin(execute_relayed(
                     handle,
                     client,
-                    (request, options),
+                    (request.into(), request.slot, options),
                     (stamp, until_ns),
                     &mut results.out,
                 ));
@@ -431,7 +431,13 @@ fn attempt(
     results.wait_for(own_wait);
     // Beyond the limit, the shard cuts a reply off.
     if results.out.len() > shard.handle.settings().output_bytes_max {
-        results.out.splice(start.., error_reply(REPLY_TOO_LONG));
+        cut_off_reply(&mut results.out, start);
     }
     Ok(())
+}
+
+/// Replaces a reply that is beyond the output limit.
+#[cold]
+pub(crate) fn cut_off_reply(out: &mut Vec<u8>, start: usize) {
+    out.splice(start.., error_reply(REPLY_TOO_LONG));
 }

@@ -60,6 +60,7 @@ use futures::future::{Either, Shared, select};
 use futures::{FutureExt as _, StreamExt as _};
 
 pub(crate) use self::blocking::RemoteWait;
+pub(crate) use self::execution::{caller_of, cut_off_reply};
 use self::link::Link;
 pub(crate) use self::message::Copies;
 use self::message::{Call, Response};

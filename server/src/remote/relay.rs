@@ -14,13 +14,15 @@ use carousel_protocol::command_table::{CommandId, Place};
 use carousel_protocol::resp::Version;
 use carousel_protocol::{ShardId, SlotId};
 use carousel_relay::{
-    Action, Answered, CallId, Fate, Options, Reach, RequestId, Requests, Results, Sender, Target, Traits,
+    Action, Answered, CallId, Fate, Options, REROUTED_NS_MAX, Reach, RequestId, Requests, Results, Routes,
+    Sender, Target, Traits,
 };
 use carousel_runtime::current;
 use carousel_script::Mentions;
 use carousel_shard::Request;
 use carousel_shard::command::{Caller, OwnedCommand};
 use carousel_shard::distributed::Blob;
+use carousel_shard::receipts::Stamp;
 use futures::future::{Either, LocalBoxFuture, OptionFuture};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
@@ -127,6 +129,8 @@ pub(crate) struct Relay {
     pub(crate) sender: Sender,
     /// The sender has had news.
     is_due: bool,
+    /// A request has ended, or has been handed to the sender. The outbox clears this.
+    pub(crate) has_progressed: bool,
     actions: Vec<Action>,
     events: FuturesUnordered<LocalBoxFuture<'static, Event>>,
     awaits_map: bool,
@@ -147,6 +151,7 @@ impl Relay {
             observer,
             sender,
             is_due,
+            has_progressed: false,
             actions,
             events,
             awaits_map,
@@ -172,6 +177,71 @@ impl Relay {
             self.publishing = Some((id, request.slot));
         }
         id
+    }
+
+    /// See [`Sender::add_direct`].
+    #[inline]
+    pub(crate) fn add_direct(
+        &mut self,
+        request: (Traits, Request<'_>, Option<&Options>),
+        routes: &Rc<Routes>,
+        now_ns: u64,
+    ) -> (RequestId, Box<Stamp>) {
+        self.set_in_flight(true);
+        self.sender.add_direct(request, routes, now_ns)
+    }
+
+    pub(crate) fn attach_to_next(&mut self, attached: Attached) {
+        self.attached.insert(self.sender.next_id(), attached);
+    }
+
+    /// See [`Sender::relay_instead`].
+    pub(crate) fn relay_instead(&mut self, added: (RequestId, Box<Stamp>), reach: Reach) {
+        self.sender.relay_instead(self.proxy.handle.relay_time(), added, reach);
+        self.is_due = true;
+    }
+
+    /// The oldest direct request is committed.
+    #[inline]
+    pub(crate) fn commit_direct(&mut self, id: RequestId) {
+        self.sender.on_direct_commit(|| self.proxy.handle.relay_time());
+        self.is_due |= self.sender.has_relayed();
+        self.forget(id);
+    }
+
+    /// Hands the direct requests to the sender. The oldest has waited for its commit since then.
+    #[cold]
+    pub(crate) fn lose_direct(&mut self, since: Since) {
+        self.sender.on_direct_loss(self.proxy.handle.relay_time(), since.counted_ns());
+        (self.is_due, self.has_progressed) = (true, true);
+    }
+
+    /// Whether direct requests wait in vain, because their shard hangs and has lost their slot.
+    #[inline]
+    pub(crate) fn has_left_direct_slot(&self, since: Since) -> bool {
+        let is_here = |slot| self.proxy.routes().target(slot).is_ok_and(|target| target.node.is_none());
+        self.proxy.handle.has_waited(since, REROUTED_NS_MAX)
+            && !self.sender.direct_slot().is_some_and(is_here)
+    }
+
+    /// Ends what this node keeps for a request.
+    #[inline]
+    fn forget(&mut self, id: RequestId) {
+        self.has_progressed = true;
+        self.publishing.take_if(|(last, _)| *last == id);
+        if !self.attached.is_empty() {
+            self.attached
+                .remove(&id)
+                .and_then(|attached| attached.watch)
+                .into_iter()
+                .for_each(RemoteWatch::end);
+        }
+        if self.sender.is_idle() {
+            self.set_in_flight(false);
+            if !self.local.is_empty() {
+                self.local.values_mut().for_each(|local| local.inbound.forget_clients());
+            }
+        }
     }
 
     #[inline]
@@ -203,12 +273,7 @@ impl Relay {
             );
         }
         self.is_due |= self.sender.pop_answer();
-        self.publishing.take_if(|(last, _)| *last == id);
-        self.attached.remove(&id).and_then(|attached| attached.watch).into_iter().for_each(RemoteWatch::end);
-        if self.sender.is_idle() {
-            self.set_in_flight(false);
-            self.local.values_mut().for_each(|local| local.inbound.forget_clients());
-        }
+        self.forget(id);
         Some(fate)
     }
 
@@ -223,13 +288,18 @@ impl Relay {
 
     /// Whether [`Self::poll`] has something to do.
     pub(crate) fn is_due(&self) -> bool {
-        self.is_due && !self.sender.is_idle()
+        self.is_due && self.sender.has_relayed()
     }
 
     /// Does all that can be done now. Returns whether anything has happened.
+    #[inline]
     pub(crate) fn poll(&mut self, context: &mut Context<'_>) -> bool {
+        self.sender.has_relayed() && self.poll_relayed(context)
+    }
+
+    fn poll_relayed(&mut self, context: &mut Context<'_>) -> bool {
         let mut has_progressed = false;
-        while !self.sender.is_idle() {
+        while self.sender.has_relayed() {
             has_progressed |= self.is_due;
             self.flush();
             while let Poll::Ready(Some(event)) = self.events.poll_next_unpin(context) {
@@ -258,7 +328,7 @@ impl Relay {
 
     /// Sends or executes the requests that need not wait.
     pub(crate) fn flush(&mut self) {
-        while std::mem::take(&mut self.is_due) {
+        while std::mem::take(&mut self.is_due) && self.sender.has_relayed() {
             let (mut actions, time) = (std::mem::take(&mut self.actions), self.proxy.handle.relay_time());
             if self.client.as_ref().is_some_and(|client| client.is_killed()) {
                 self.sender.cancel();

@@ -16,6 +16,13 @@ pub(crate) struct Since {
     excused_ns: u64,
 }
 
+impl Since {
+    /// The same time on the clock of timeouts.
+    pub(crate) fn counted_ns(self) -> u64 {
+        self.mono_ns.saturating_sub(self.excused_ns)
+    }
+}
+
 /// A request's wait for its slot. Dropping it adds the wait to the metrics.
 pub(crate) struct Parked {
     since: Since,
@@ -80,10 +87,10 @@ impl ShardHandle {
 
     /// The time for a relay.
     pub(crate) fn relay_time(&self) -> carousel_relay::Time {
-        let Since { mono_ns, excused_ns } = self.since_now();
+        let now = self.since_now();
         carousel_relay::Time {
-            mono_ns,
-            counted_ns: mono_ns.saturating_sub(excused_ns),
+            mono_ns: now.mono_ns,
+            counted_ns: now.counted_ns(),
             timeout_ns: self.settings().commit_timeout_ns,
         }
     }
@@ -91,7 +98,13 @@ impl ShardHandle {
     /// Whether a wait has lasted for `write-timeout`.
     #[inline]
     pub(crate) fn is_overdue(&self, since: Since) -> bool {
-        self.recent_ns() >= since.mono_ns + self.excused_ns(since) + self.settings().commit_timeout_ns
+        self.has_waited(since, self.settings().commit_timeout_ns)
+    }
+
+    /// Whether a wait has lasted for this long.
+    #[inline]
+    pub(crate) fn has_waited(&self, since: Since, ns: u64) -> bool {
+        self.recent_ns() >= since.mono_ns + self.excused_ns(since) + ns
     }
 
     /// Completes when a wait that starts now has lasted for this long.

@@ -31,6 +31,7 @@ const KEPT_NS: u64 = 15_000_000_000;
 const SHORT_REPLY_BYTES: usize = 24;
 /// A new receipt has room for the replies of a short transaction.
 const RECEIPT_BYTES_MIN: usize = 96;
+const RECEIPT_BYTES_KEPT: usize = 4096;
 /// How many flushes a shard remembers.
 const FLUSHES_KEPT: usize = 32;
 
@@ -61,6 +62,19 @@ impl Receipt {
         put_varint(&mut self.0, ticket.number);
         put_varint(&mut self.0, kept.len() as u64);
         self.0.extend_from_slice(kept);
+    }
+
+    /// Whether it has no request.
+    #[inline]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Removes all requests, and frees the memory of long replies.
+    #[inline]
+    pub fn clear(&mut self) {
+        self.0.clear();
+        self.0.shrink_to(RECEIPT_BYTES_KEPT);
     }
 
     /// Removes the requests before this one. Returns whether any is left.

@@ -1,5 +1,6 @@
 //! The client's side: keeps its requests until they have replies, and decides what to send when.
 
+mod direct;
 mod responses;
 mod sending;
 #[cfg(test)]
@@ -23,6 +24,8 @@ use crate::wire::{Batch, Options, encode};
 const PAUSE_NS_FIRST: u64 = 1_000_000;
 /// The longest one.
 pub const PAUSE_NS_MAX: u64 = 40_000_000;
+/// How long a request may still take after its slot has left its shard. A shard that works answers much sooner.
+pub const REROUTED_NS_MAX: u64 = 2_000_000_000;
 /// Buffers that have grown above this are freed when they are empty.
 const BUFFER_BYTES_KEPT: usize = 64 << 10;
 /// Requests on several slots that run at a time. The lengths of their replies are not known in advance, so the limit starts low, grows
@@ -122,6 +125,11 @@ enum State {
     Started,
     /// Its commit is still open.
     Executed,
+    /// See [`direct`]. It has this number, and has not been executed before that monotonic time.
+    Direct {
+        number: u64,
+        since_ns: u64,
+    },
     /// It may have been executed, with this number.
     Uncertain(u64),
     Answered(Fate),
@@ -141,7 +149,7 @@ impl Entry {
         match self.state {
             State::Waiting | State::Uncertain(_) => Some(Progress::Waiting),
             State::Started => Some(Progress::Started),
-            State::Executed => Some(Progress::Executed),
+            State::Executed | State::Direct { .. } => Some(Progress::Executed),
             State::Answered(_) => None,
         }
     }
@@ -174,6 +182,7 @@ pub struct Sender {
     encoded: Vec<u8>,
     dropped_bytes: usize,
     reply_bytes: usize,
+    direct: direct::Direct,
     calls: VecDeque<Call>,
     /// The routes of those calls, and since when they are outdated.
     routes: Option<Rc<Routes>>,
@@ -214,6 +223,7 @@ impl Sender {
             encoded: Vec::new(),
             dropped_bytes: 0,
             reply_bytes: 0,
+            direct: direct::Direct::default(),
             calls: VecDeque::new(),
             routes: None,
             rerouted_ns: None,
@@ -259,6 +269,11 @@ impl Sender {
             is_unpublished: false,
         });
         RequestId(self.first + self.entries.len() - 1)
+    }
+
+    /// The id of the next request that is added.
+    pub fn next_id(&self) -> RequestId {
+        RequestId(self.first + self.entries.len())
     }
 
     /// The origin, and a number for the next request that is added. Unlike a ticket, they stay when the request is sent again.
@@ -319,15 +334,16 @@ impl Sender {
     pub fn pop_answer(&mut self) -> bool {
         let (was_full, entry) = (self.is_full(), self.entries.pop_front().expect("it has an answer"));
         (self.first, self.reply_bytes) = (self.first + 1, self.reply_bytes - entry.reply().len());
-        if 2 * (entry.bytes.end - self.dropped_bytes) > self.encoded.len() {
-            self.encoded.drain(..entry.bytes.end - self.dropped_bytes);
-            self.dropped_bytes = entry.bytes.end;
-        }
         if self.entries.is_empty() {
+            self.encoded.clear();
+            self.dropped_bytes = entry.bytes.end;
             (self.started, self.routes, self.is_pause_due, self.paused_until_ns) = (None, None, false, 0);
             self.has_widened = false;
             self.encoded.shrink_to(BUFFER_BYTES_KEPT);
             self.entries.shrink_to(BUFFER_BYTES_KEPT / size_of::<Entry>());
+        } else if 2 * (entry.bytes.end - self.dropped_bytes) > self.encoded.len() {
+            self.encoded.drain(..entry.bytes.end - self.dropped_bytes);
+            self.dropped_bytes = entry.bytes.end;
         }
         self.pause_ns = PAUSE_NS_FIRST;
         was_full

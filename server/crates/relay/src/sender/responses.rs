@@ -85,7 +85,8 @@ impl Sender {
     }
 
     pub(super) fn use_responses(&mut self, time: Time, target: Target) {
-        while let Some(at) = self.calls.iter().position(|call| call.target == target)
+        while self.direct.count == 0
+            && let Some(at) = self.calls.iter().position(|call| call.target == target)
             && let Some(response) = self.calls[at].response.take()
         {
             match (self.calls.remove(at).expect("just found").content, response) {

@@ -6,13 +6,14 @@ use std::rc::Rc;
 use carousel_shard::distributed::Blob;
 
 use super::responses::Response;
-use super::{Action, Call, CallId, Content, Fate, PAUSE_NS_MAX, RequestId, RequestIds, Sender, State, Time};
+use super::{
+    Action, Call, CallId, Content, Fate, PAUSE_NS_MAX, REROUTED_NS_MAX, RequestId, RequestIds, Sender, State,
+    Time,
+};
 use crate::order::{Earlier, Reach};
 use crate::routes::{Routes, Target, not_served};
 use crate::wire::Batch;
 
-/// How long a call may still take after one of its slots has left its shard. A shard that works answers much sooner.
-const REROUTED_NS_MAX: u64 = 2_000_000_000;
 /// With so many bytes of replies that the client has not taken, only the requests before the first of them are sent.
 const REPLY_BYTES_MAX: usize = 16 << 20;
 const CLIENT_GONE: &str = "TRYAGAIN The client has closed its connection";
@@ -33,6 +34,9 @@ impl Sender {
         // A request that starts on arrival executes even if its client has closed its sending side.
         let new_from = std::mem::replace(&mut self.new_from, self.first + self.entries.len());
         let is_unwanted = &|id: RequestId| id.0 < new_from && is_client_gone();
+        if self.direct.is_rerouted(routes) {
+            return None;
+        }
         if !self.calls.is_empty() && !self.routes.as_ref().is_some_and(|own| Rc::ptr_eq(own, routes)) {
             let left_ns = self.abandon_rerouted(time, routes, actions);
             if !self.calls.is_empty() {
@@ -178,6 +182,9 @@ impl Sender {
                 return;
             }
             are_all_started &= entry.state != State::Waiting;
+            if matches!(entry.state, State::Direct { .. }) && self.direct.has_unrecorded() {
+                earlier.close(entry.slot());
+            }
             entry
                 .progress()
                 .into_iter()

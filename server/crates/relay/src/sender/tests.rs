@@ -47,6 +47,22 @@ impl Client {
         );
     }
 
+    /// Executes a request on one slot directly. A write makes a record.
+    fn execute(&mut self, line: &str) {
+        let command =
+            OwnedCommand::command(Database::MAIN, &Vec::from_iter(line.split(' ').map(str::as_bytes)));
+        let (slot, traits) = (command.slots()[0], Traits::of(command.spec));
+        assert!(self.sender.allows_direct(slot, &self.routes));
+        let request = command.request(slot, Version::Resp2);
+        let (_, mut stamp) = self.sender.add_direct((traits, request, None), &self.routes, 0);
+        stamp.ticket = Some(self.sender.take_tickets(0, &self.routes));
+        if traits.writes {
+            stamp.receipt.clear();
+            stamp.is_recorded = true;
+        }
+        self.sender.on_direct_reply(stamp, b"+OK\r\n");
+    }
+
     /// The requests that start now, or after a pause.
     fn started(&mut self) -> Vec<String> {
         let (mut actions, mut lines) = (Vec::new(), Vec::new());
@@ -160,4 +176,51 @@ fn nothing_starts_for_a_client_that_was_killed() {
     client.sender.cancel();
     assert!(client.respond(Status::Deferred).is_empty());
     assert_eq!(client.sender.first_answer().map(|it| it.fate), Some(Fate::NotExecuted));
+}
+
+#[test]
+fn a_request_starts_behind_a_direct_write_and_its_reply_counts_only_after_that_commit() {
+    let mut client = Client::new(&[]);
+    client.execute("SET a 1");
+    ["GET a", "PUBLISH c a", "RPUSH q a"].into_iter().for_each(|line| client.add(line));
+    assert!(!client.sender.allows_direct(carousel_protocol::key_slot(b"a"), &client.routes));
+    assert_eq!(client.started(), ["GET a"]);
+    client.sender.on_executed(client.calls[0].0);
+    assert!(
+        client.respond(Status::Answered).is_empty(),
+        "the push waits for the commit, and the message for the push"
+    );
+    client.sender.on_direct_commit(|| client.time);
+    assert_eq!(client.sender.first_answer().map(|it| it.fate), Some(Fate::Replied));
+    assert_eq!(client.started(), ["RPUSH q a"]);
+}
+
+#[test]
+fn nothing_follows_a_direct_read_on_its_slot_until_a_record_has_its_reply() {
+    let mut client = Client::new(&[]);
+    client.execute("GET a");
+    ["INCR a", "GET b"].into_iter().for_each(|line| client.add(line));
+    assert_eq!(client.started(), ["GET b"]);
+    client.sender.on_direct_commit(|| client.time);
+    assert_eq!(client.started(), ["INCR a"]);
+}
+
+#[test]
+fn nothing_is_sent_by_new_routes_while_a_direct_request_is_open() {
+    let mut client = Client::new(&[]);
+    client.execute("SET a 1");
+    client.routes = Rc::new(Routes::alone(1));
+    client.add("INCR a");
+    assert!(client.started().is_empty());
+    client.sender.on_direct_commit(|| client.time);
+    assert_eq!(client.started(), ["INCR a"]);
+}
+
+#[test]
+fn after_a_lost_commit_later_reads_are_repeated_and_a_write_without_a_receipt_is_not() {
+    let mut client = Client::new(&[]);
+    ["SET {a}1 1", "GET {a}2"].into_iter().for_each(|line| client.execute(line));
+    client.sender.on_direct_loss(client.time, 0);
+    assert_eq!(client.started(), ["GET {a}2"]);
+    assert_eq!(client.sender.first_answer().map(|it| it.fate), Some(Fate::Unknown));
 }

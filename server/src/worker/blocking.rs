@@ -53,6 +53,7 @@ impl ShardGuard<'_> {
     }
 
     /// Serves blocked clients that could not be served when their keys became ready.
+    #[inline]
     pub(crate) fn serve_blocked(&mut self) {
         if self.core.has_to_serve() && self.core.may_serve_blocked() {
             let now = self.handle.now();

@@ -116,7 +116,14 @@ impl ShardHandle {
 
 impl ShardGuard<'_> {
     /// Publishes the keyspace events whose writes have been committed. The mutex keeps them in order.
+    #[inline]
     pub(super) fn publish_key_events(&mut self) {
+        if !self.core.events.is_idle() {
+            self.publish_committed_events();
+        }
+    }
+
+    fn publish_committed_events(&mut self) {
         let Self { id, handle, .. } = *self;
         let core = &mut self.core;
         if core.events.has_pending_events() && core.may_await_other_logs() {

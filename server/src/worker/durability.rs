@@ -14,7 +14,6 @@ use carousel_settings::AppendFsync;
 use carousel_shard::slot::LinkId;
 use futures::channel::oneshot;
 
-use super::link::Remote;
 use super::{Message, ShardGuard};
 
 /// A shard's iterations that are not released yet.
@@ -83,13 +82,24 @@ impl ShardGuard<'_> {
     }
 
     /// An iteration has been written to the log. If it needs a sync, the sync thread will tell the shard's thread.
-    pub(super) fn written(&mut self, iteration: u64, to_primaries: Vec<(LinkId, Vec<u8>)>, needs_sync: bool) {
+    pub(super) fn written(
+        &mut self,
+        iteration: u64,
+        to_primaries: &mut Vec<(LinkId, Vec<u8>)>,
+        needs_sync: bool,
+    ) {
         let handle = self.handle;
+        let is_alone = self.durability.unsynced.is_empty() && self.durability.seals.is_empty();
+        if is_alone && !needs_sync && !self.core.turn.has_lost_log() && !self.waits_for_other_logs() {
+            self.send_to_primaries(to_primaries);
+            return self.release_iterations(iteration);
+        }
         let is_timed = needs_sync
             && handle.settings().timing.spike_ms.is_some()
             && handle.node.settings().appendfsync == AppendFsync::Always;
         let since_ns = is_timed.then(|| handle.now().mono_ns);
-        let seals = std::mem::take(&mut self.durability.seals);
+        let (seals, to_primaries) =
+            (std::mem::take(&mut self.durability.seals), std::mem::take(to_primaries));
         self.durability.unsynced.push_back(Unsynced { iteration, to_primaries, seals, since_ns });
         if !needs_sync {
             self.acknowledge(iteration);
@@ -122,18 +132,18 @@ impl ShardGuard<'_> {
         self.core.durable(last);
         self.post_durable();
         handle.states.shared().logged.raise();
-        while let Some(next) = self.durability.unsynced.pop_front_if(|next| next.iteration <= last) {
+        while let Some(mut next) = self.durability.unsynced.pop_front_if(|next| next.iteration <= last) {
             if let (Some(since_ns), Some(least_ms)) = (next.since_ns, handle.settings().timing.spike_ms) {
                 handle.node.latency.note_long(event::AOF_FSYNC_ALWAYS, since_ns, handle.now(), least_ms);
             }
-            for (link, bytes) in next.to_primaries {
-                self.send(Remote::Primary(link), bytes);
-            }
+            self.send_to_primaries(&mut next.to_primaries);
             for (reply, reports) in next.seals {
                 let _ = reply.send(reports);
             }
         }
-        self.send_to_replicas();
+        if self.core.has_sends() {
+            self.send_to_replicas();
+        }
     }
 
     /// Lets other threads see how many iterations are durable.

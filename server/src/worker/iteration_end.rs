@@ -15,6 +15,7 @@ use carousel_runtime::{LocalNotify, current};
 use carousel_shard::TurnOutput;
 use carousel_wal::{AppendError, set_aside};
 
+use super::journal::Journal;
 use super::{Message, ShardGuard, ShardHandle};
 
 /// After requests of so many bytes, the logs are written early. The records are then still in the cache, and their buffer can be reused.
@@ -25,12 +26,16 @@ const REQUEST_BYTES_MAX: usize = 256 << 10;
 pub(super) struct IterationEnd {
     /// Set when the iteration has output.
     asked: LocalNotify,
+    /// [`flush_loop`] is running, and finds further work by itself.
+    is_ending: Cell<bool>,
     /// The shards whose iterations this thread must end.
     shards: RefCell<Vec<ShardId>>,
     /// The first shards of the lanes that have something to send.
     lanes: RefCell<Vec<ShardId>>,
     /// The shards that may have committed writes.
     committed: RefCell<Vec<ShardId>>,
+    /// The empty lists for the next iteration's output.
+    output: Cell<Option<Box<TurnOutput>>>,
     /// See [`REQUEST_BYTES_MAX`].
     request_bytes: Cell<usize>,
     /// The sync of some shard's log was overdue at the last tick.
@@ -45,7 +50,9 @@ impl IterationEnd {
         let mut list = list.borrow_mut();
         if !list.contains(&shard) {
             list.push(shard);
-            self.asked.set();
+            if !self.is_ending.get() {
+                self.asked.set();
+            }
         }
     }
 }
@@ -129,25 +136,30 @@ impl ShardGuard<'_> {
     /// Sends and logs the iteration's records. The mutex keeps the iterations in order. Returns whether more work is ready.
     fn end_iteration(&mut self) -> bool {
         let handle = self.handle;
-        let mut output = self.core.end_turn();
+        let mut output = handle.iteration_end.output.take().unwrap_or_default();
+        self.core.end_turn_into(&mut output);
+        self.send_to_replicas();
         if self.core.primary.has_transfers_in_flight() {
             self.core.primary.time_sends(handle.now());
         }
-        self.queue_for_replicas(std::mem::take(&mut output.to_replicas));
-        self.set_aside(&output.set_aside);
+        if !output.set_aside.is_empty() {
+            self.set_aside(&std::mem::take(&mut output.set_aside));
+        }
         if !self.is_own() || !output.log.is_empty() {
             handle.keep_awake(self.id);
         }
         match self.write_log(&mut output) {
-            Ok(needs_sync) => self.written(output.turn, std::mem::take(&mut output.to_primaries), needs_sync),
+            Ok(needs_sync) => self.written(output.turn, &mut output.to_primaries, needs_sync),
             // A failed write is never acknowledged, to a client or to a primary.
             Err(error) => {
+                output.to_primaries.clear();
                 self.durability.drop_seals();
                 self.log_failed(&error);
             }
         }
         let has_more = output.more;
-        self.delegate(output);
+        self.delegate(&mut output);
+        handle.iteration_end.output.set(Some(output));
         has_more
     }
 
@@ -155,6 +167,9 @@ impl ShardGuard<'_> {
     fn write_log(&mut self, output: &mut TurnOutput) -> Result<bool, AppendError> {
         let handle = self.handle;
         let mut appended = Ok(false);
+        if output.log.is_empty() && !output.needs_sync && self.log.as_ref().is_none_or(Journal::is_settled) {
+            return appended;
+        }
         if let Some(log) = &mut self.log {
             handle
                 .node
@@ -173,29 +188,29 @@ impl ShardGuard<'_> {
             }
         }
         self.note_log_position();
-        self.core.turn.recycle(std::mem::take(&mut output.log));
+        self.core.turn.recycle(&mut output.log);
         appended
     }
 
     /// Passes on what an iteration asks of other tasks and threads.
     #[inline]
-    fn delegate(&self, output: TurnOutput) {
+    fn delegate(&self, output: &mut TurnOutput) {
         let handle = self.handle;
-        for (peer, node, remote) in output.dial {
+        while let Some((peer, node, remote)) = output.dial.pop() {
             self.post(move |handle| handle.dial(peer, node, remote, Duration::ZERO));
         }
         // A slot change depends only on earlier iterations, so it is proposed even if this one failed. Its slot waits
         // for the outcome.
         if !output.changes.is_empty() {
-            handle.tell_controller(Event::Changes(output.changes));
+            handle.tell_controller(Event::Changes(std::mem::take(&mut output.changes)));
         }
-        if let Some((change, slots)) = output.quorum_held {
+        if let Some((change, slots)) = output.quorum_held.take() {
             handle.tell_controller(Event::QuorumHeld { change, slots });
         }
         if let Some(plan) = output.no_room {
             handle.tell_controller(Event::NoRoom { plan });
         }
-        for shard in output.evicting {
+        while let Some(shard) = output.evicting.pop() {
             handle.mailboxes[shard.index()]
                 .send(Message::Work(Box::new(|handle| handle.memory.must_evict.set())));
         }
@@ -208,8 +223,10 @@ impl ShardGuard<'_> {
         if output.can_grant {
             self.wake_task(|handle| &handle.bulk.can_grant);
         }
-        for read in output.log_reads {
-            self.post(move |handle| handle.spawn_freezable(super::log_reads::read(handle.clone(), read)));
+        if !output.log_reads.is_empty() {
+            for read in output.log_reads.drain(..) {
+                self.post(move |handle| handle.spawn_freezable(super::log_reads::read(handle.clone(), read)));
+            }
         }
     }
 
@@ -223,10 +240,8 @@ impl ShardGuard<'_> {
     }
 
     /// Saves copies that this iteration has replaced. If that fails, the log must not record their replacement.
+    #[cold]
     fn set_aside(&mut self, commands: &[u8]) {
-        if commands.is_empty() {
-            return;
-        }
         match set_aside::append(&self.handle.node.settings().dir, self.id, commands) {
             Ok(path) if !self.handle.iteration_end.has_set_aside.replace(true) => {
                 tracing::warn!("copies that may hold lost writes are being set aside in {}", path.display());
@@ -251,7 +266,7 @@ impl ShardGuard<'_> {
             self.serve_blocked();
         }
         self.end_batch();
-        if has_news {
+        if has_news && self.core.blocked.has_served() {
             self.leave_and_wake_served();
         }
     }
@@ -262,6 +277,7 @@ pub(super) async fn flush_loop(handle: Rc<ShardHandle>) {
     let (due, mut shards) = (&handle.iteration_end, Vec::new());
     while handle.is_running.get() {
         due.asked.wait().await;
+        due.is_ending.set(true);
         let has_more = handle.end_iterations(&mut shards);
         for shard in due.committed.borrow_mut().drain(..) {
             handle.release_mutex();
@@ -270,6 +286,10 @@ pub(super) async fn flush_loop(handle: Rc<ShardHandle>) {
         }
         handle.release_mutex();
         handle.wake_tasks();
+        due.is_ending.set(false);
+        if [&due.shards, &due.lanes, &due.committed].iter().any(|list| !list.borrow().is_empty()) {
+            due.asked.set();
+        }
         if has_more {
             handle.touch();
             current::yield_now().await;

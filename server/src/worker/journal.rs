@@ -281,6 +281,12 @@ impl<S: Storage> Journal<S> {
     }
 
     /// A promise may add nothing to a log that is already synced. It must not wait then, because no sync would follow.
+    /// Whether an iteration without records would be durable at once.
+    #[inline]
+    pub(super) fn is_settled(&self) -> bool {
+        self.failed.is_none() && self.backlog.is_empty() && self.waiting.is_empty()
+    }
+
     fn is_to_be_synced(&self, records: &[Bytes], promise: bool) -> bool {
         let progress = self.log.progress();
         let is_next = || progress.policy() == SyncPolicy::Always || progress.is_behind();

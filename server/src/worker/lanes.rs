@@ -290,7 +290,9 @@ impl ShardHandle {
                 Event::Input(..) | Event::Opened(_) => {}
             }
         }
-        self.schedule_send(first);
+        if lane.connections.has_output() {
+            self.schedule_send(first);
+        }
         has_more
     }
 }

@@ -31,6 +31,8 @@ const REDIAL_MAX: Duration = Duration::from_millis(500);
 const VISITED_INPUT_BYTES_MAX: usize = 64 * 1024;
 /// The same while the shard receives bulk data, which must not hold up the lane's reader.
 const VISITED_BULK_BYTES_MAX: usize = 4 * 1024;
+/// Longer input keeps its buffer, whose spare room would then be wasted.
+const SPARE_BYTES_MAX: usize = 4 * 1024;
 /// While a link has this much queued, replica lag is checked in every iteration instead of every tick.
 const LAG_CHECKED_BYTES: usize = 256 * 1024;
 
@@ -46,6 +48,8 @@ pub(super) enum Remote {
 pub(super) struct Links {
     ends: BTreeMap<Remote, End>,
     accepted: u64,
+    /// For the next input of a link.
+    spare: Vec<u8>,
     /// Bytes in both directions so far.
     pub(super) bytes: u64,
 }
@@ -83,6 +87,23 @@ impl Links {
             Remote::Replica(peer) => Some((*peer, &end.link)),
             Remote::Primary(_) => None,
         })
+    }
+
+    /// Queues bytes for the end of this thread's iteration, and leaves an empty buffer. If the queue overflows, the link is closed and its
+    /// copies must resync. Returns whether the queue is long.
+    fn send(&mut self, handle: &ShardHandle, shard: ShardId, remote: Remote, bytes: &mut Vec<u8>) -> bool {
+        self.bytes += bytes.len() as u64;
+        let Some(End { link, .. }) = self.ends.get(&remote) else {
+            *bytes = Vec::new();
+            return false;
+        };
+        // These bytes do not count: one large write does not make a replica slow.
+        let before = queued_bytes(link.send(bytes));
+        if before > PEER_OUT_BYTES_MAX {
+            handle.close_link(shard, link);
+        }
+        handle.schedule_send(shard);
+        before > LAG_CHECKED_BYTES
     }
 
     fn to_primaries(&self) -> impl Iterator<Item = &Link> {
@@ -123,20 +144,23 @@ impl ShardHandle {
         });
     }
 
-    fn apply_input(&self, core: &mut Shard, remote: Remote, link: &Link, bytes: Vec<u8>) {
+    /// Returns whether the shard's iteration must be ended.
+    fn apply_input(&self, core: &mut Shard, remote: Remote, link: &Link, bytes: &mut Vec<u8>) -> bool {
         let shard = core.config.options.id;
         let applied = match remote {
-            Remote::Primary(id) => core.peers().from_primary(id, bytes.into()),
+            Remote::Primary(id) => core.peers().take_from_primary(id, bytes),
             Remote::Replica(peer) => core
                 .peers()
-                .from_replica(self.now(), peer, bytes.into())
-                .inspect(|()| self.lane_of(shard).agree_on_replica(core)),
+                .take_from_replica(self.now(), peer, bytes)
+                .inspect(|()| self.lane_of(shard).agree_on_replica(core))
+                .map(|()| true),
         };
-        if let Err(error) = applied {
+        applied.unwrap_or_else(|error| {
             let ShardLinkHello { from, to, .. } = link.hello();
             tracing::error!(%from, %to, %error, "closing a peer link");
             self.close_link(shard, link);
-        }
+            true
+        })
     }
 
     fn end_link(&self, core: &mut Shard, remote: Remote, end: &End) {
@@ -195,13 +219,15 @@ impl ShardGuard<'_> {
     }
 
     /// Gives the shard what has arrived on one connection or on all, and schedules the end of its iteration. The shard must not be frozen.
+    /// For one connection, the caller must schedule the lane's sends.
     pub(super) fn receive(&mut self, connection: Option<ConnectionId>) {
         let Self { id: shard, handle, .. } = *self;
         let is_own = self.is_own();
-        let ShardState { core, links: Links { ends, bytes: total_bytes, .. }, .. } = &mut **self;
-        ends.retain(|&remote, end| {
+        let ShardState { core, links: Links { ends, bytes: total_bytes, spare, .. }, .. } = &mut **self;
+        let (mut must_end, mut closed) = (connection.is_none(), Vec::new());
+        for (&remote, end) in &mut *ends {
             if connection.is_some_and(|only| only != end.link.connection().id()) {
-                return true;
+                continue;
             }
             let may_take = is_own || end.state == LinkState::Open;
             let may_be_bulk = matches!(remote, Remote::Primary(_)) && core.stats().is_receiving_bulk();
@@ -210,11 +236,12 @@ impl ShardGuard<'_> {
                 (false, true) => VISITED_BULK_BYTES_MAX,
                 (false, false) => VISITED_INPUT_BYTES_MAX,
             };
-            let Some(Input { bytes, state }) = may_take.then(|| end.link.take_input(bytes_max)).flatten()
-            else {
+            let input = may_take.then(|| end.link.take_input(bytes_max, std::mem::take(spare))).flatten();
+            let Some(Input { mut bytes, state }) = input else {
                 handle.leave_to_owner(shard);
-                return true;
+                continue;
             };
+            must_end |= (end.state, state) != (LinkState::Open, LinkState::Open);
             if let (Remote::Replica(peer), LinkState::Opening, LinkState::Open) = (remote, end.state, state) {
                 core.peers().link_up(peer);
                 end.state = state;
@@ -224,21 +251,31 @@ impl ShardGuard<'_> {
                 end.pause = Duration::ZERO;
                 if may_be_bulk && bytes.len() > VISITED_BULK_BYTES_MAX {
                     handle.time_bulk_input(core, bytes.len(), |core| {
-                        handle.apply_input(core, remote, &end.link, bytes)
+                        must_end |= handle.apply_input(core, remote, &end.link, &mut bytes);
                     });
                 } else {
-                    handle.apply_input(core, remote, &end.link, bytes);
+                    must_end |= handle.apply_input(core, remote, &end.link, &mut bytes);
                 }
             }
+            if bytes.capacity() <= SPARE_BYTES_MAX {
+                *spare = bytes;
+            }
             match state {
-                LinkState::Closed if is_own => handle.end_link(core, remote, end),
+                LinkState::Closed if is_own => {
+                    handle.end_link(core, remote, end);
+                    closed.push(remote);
+                }
                 LinkState::Closed => handle.leave_to_owner(shard),
                 LinkState::Opening | LinkState::Open => {}
             }
-            !is_own || state != LinkState::Closed
-        });
-        handle.schedule_end(shard);
-        handle.schedule_send(shard);
+        }
+        closed.iter().for_each(|remote| drop(ends.remove(remote)));
+        if must_end {
+            handle.schedule_end(shard);
+        }
+        if connection.is_none() {
+            handle.schedule_send(shard);
+        }
     }
 
     /// Makes the shard stop following its primaries.
@@ -248,32 +285,29 @@ impl ShardGuard<'_> {
 
     /// Queues the frames that the shard has for its replicas.
     pub(super) fn send_to_replicas(&mut self) {
-        let sends = self.core.peers().take_sends();
-        self.queue_for_replicas(sends);
+        let (Self { id, handle, .. }, mut lagging_bytes) = (*self, None);
+        let ShardState { core, links, .. } = &mut **self;
+        core.peers().send_with(|peer, bytes| {
+            let len = bytes.len();
+            if links.send(handle, id, Remote::Replica(peer), bytes) {
+                lagging_bytes = lagging_bytes.max(Some(len));
+            }
+        });
+        if core.primary.has_deferred() {
+            handle.note_deferred_frames(id);
+        }
+        if let Some(newest_bytes) = lagging_bytes {
+            self.drop_slow_replica(handle.now(), newest_bytes);
+        }
     }
 
-    pub(super) fn queue_for_replicas(&mut self, sends: Vec<(PeerIndex, Vec<u8>)>) {
-        for (peer, bytes) in sends {
-            self.send(Remote::Replica(peer), bytes);
+    /// Queues the answers of a durable iteration, and leaves their list empty.
+    pub(super) fn send_to_primaries(&mut self, answers: &mut Vec<(LinkId, Vec<u8>)>) {
+        let Self { id, handle, .. } = *self;
+        for (link, mut bytes) in answers.drain(..) {
+            self.links.send(handle, id, Remote::Primary(link), &mut bytes);
+            self.core.peers().recycle_answer(link, bytes);
         }
-        if self.core.primary.has_deferred() {
-            self.handle.note_deferred_frames(self.id);
-        }
-    }
-
-    /// Queues bytes for the end of this thread's iteration. If the queue overflows, the link is closed and its copies must resync.
-    pub(super) fn send(&mut self, remote: Remote, bytes: Vec<u8>) {
-        let len = bytes.len();
-        self.links.bytes += len as u64;
-        let Some(End { link, .. }) = self.links.ends.get(&remote) else { return };
-        // These bytes do not count: one large write does not make a replica slow.
-        let before = queued_bytes(link.send(bytes));
-        if before > PEER_OUT_BYTES_MAX {
-            self.handle.close_link(self.id, link);
-        } else if before > LAG_CHECKED_BYTES {
-            self.drop_slow_replica(self.handle.now(), len);
-        }
-        self.handle.schedule_send(self.id);
     }
 
     /// Closes the link of the slowest replica if more waits for slow replicas than `maxmemory` allows, apart from the newest bytes. Its

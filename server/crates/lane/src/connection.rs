@@ -129,7 +129,10 @@ impl Connection {
     /// Frees idle buffers, and closes the connection if it has had no link since the last call.
     pub(crate) fn tidy(&self) {
         self.io.lock().socket.shrink();
-        let unused = self.mux.lock().unused_since();
+        let unused = self.change(|mux| {
+            mux.tidy();
+            mux.unused_since()
+        });
         if std::mem::replace(&mut *self.was_unused.lock(), unused) == unused && unused.is_some() {
             self.close();
         }
@@ -144,17 +147,24 @@ impl Connection {
         result
     }
 
+    /// Whether [`Self::flush`] has work. A fence must precede it: then either the thread that has set the flag gets the socket, or the one
+    /// that had the socket sees the flag.
+    #[inline]
+    pub(crate) fn is_due(&self) -> bool {
+        self.is_due.load(Ordering::Acquire)
+    }
+
     /// Sends what all links have queued, unless another thread has the socket. That thread then does so afterwards.
     pub(crate) fn flush(&self, traffic: &mut Traffic) {
         for sends in 1..=SENDS_MAX {
-            // Either the thread that has set the flag gets the socket, or the one that had the socket sees the flag.
-            fence(Ordering::SeqCst);
-            let Some(mut io) = self.is_due.load(Ordering::Acquire).then(|| self.io.try_lock()).flatten()
-            else {
-                return;
-            };
+            let Some(mut io) = self.io.try_lock() else { return };
             if self.write(&mut io, sends == SENDS_MAX, traffic).is_err() {
                 return self.close();
+            }
+            drop(io);
+            fence(Ordering::SeqCst);
+            if !self.is_due() {
+                return;
             }
         }
     }
@@ -250,13 +260,11 @@ impl Link {
         ShardLinkHello { from_shard: self.from, to_shard: self.to, ..self.connection.origin.hello.clone() }
     }
 
-    /// Queues bytes, unless it is closed. Returns what was waiting before them: the caller bounds that.
-    pub fn send(&self, bytes: Vec<u8>) -> Backlog {
-        self.connection.change(|mux| {
-            let before = mux.backlog(self.number);
-            mux.send(self.number, bytes);
-            before
-        })
+    /// Queues bytes, unless it is closed, and leaves an empty buffer in their place. Returns what was waiting before them: the caller
+    /// bounds that.
+    #[inline]
+    pub fn send(&self, bytes: &mut Vec<u8>) -> Backlog {
+        self.connection.change(|mux| mux.send(self.number, bytes))
     }
 
     /// What it has not sent yet.
@@ -264,9 +272,9 @@ impl Link {
         self.connection.mux.lock().backlog(self.number)
     }
 
-    /// Takes what has arrived, unless that is more than `bytes_max`.
-    pub fn take_input(&self, bytes_max: usize) -> Option<Input> {
-        self.connection.change(|mux| mux.take_input(self.number, bytes_max))
+    /// Takes what has arrived, unless that is more than `bytes_max`. Further input goes into the `spare` buffer.
+    pub fn take_input(&self, bytes_max: usize, spare: Vec<u8>) -> Option<Input> {
+        self.connection.change(|mux| mux.take_input(self.number, bytes_max, spare))
     }
 
     /// Whether either side has closed it.

@@ -34,6 +34,7 @@ pub(crate) enum Frame {
 }
 
 impl Frame {
+    #[inline]
     pub(crate) fn encode(self, link: LinkNumber, out: &mut Vec<u8>) {
         let (kind, value) = match self {
             Self::Open { from, to } => (1, u32::from(from.0) | u32::from(to.0) << 16),
@@ -41,9 +42,8 @@ impl Frame {
             Self::Credit(bytes) => (3, bytes),
             Self::Close => (4, 0),
         };
-        out.push(kind);
-        out.extend(link.0.to_le_bytes());
-        out.extend(value.to_le_bytes());
+        let ([l0, l1, l2, l3], [v0, v1, v2, v3]) = (link.0.to_le_bytes(), value.to_le_bytes());
+        out.extend_from_slice(&[kind, l0, l1, l2, l3, v0, v1, v2, v3]);
     }
 
     /// `None` for an unknown kind.

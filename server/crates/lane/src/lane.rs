@@ -1,10 +1,9 @@
 //! The connections of a group of shards, behind one descriptor that any thread can wait for.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering, fence};
 
 use carousel_peer::hello::ShardLinkHello;
 use carousel_tls::{Received, Socket};
@@ -21,7 +20,8 @@ const READ_BYTES: usize = 256 << 10;
 /// The connections of up to [`crate::LANE_SHARDS`] shards.
 pub struct Lane {
     poller: Poller,
-    connections: RwLock<BTreeMap<ConnectionId, Arc<Connection>>>,
+    /// In the order of their ids.
+    connections: RwLock<Vec<Arc<Connection>>>,
     next_id: AtomicU64,
 }
 
@@ -50,13 +50,13 @@ impl Lane {
     /// # Errors
     /// The socket cannot be watched.
     pub fn add(&self, origin: Origin, socket: Socket) -> io::Result<Option<Link>> {
-        let id = ConnectionId(self.next_id.fetch_add(1, Ordering::Relaxed));
         // A poll that finds the socket must find the connection.
         let mut connections = self.connections.write();
+        let id = ConnectionId(self.next_id.fetch_add(1, Ordering::Relaxed));
         let connection = Arc::new(Connection::new(id, origin, socket, self.poller.clone())?);
         let Origin { hello, framing, .. } = connection.origin();
         let link = (*framing == Framing::Single).then(|| connection.open(hello.from_shard, hello.to_shard));
-        connections.insert(id, connection);
+        connections.push(connection);
         Ok(link)
     }
 
@@ -66,7 +66,7 @@ impl Lane {
         let fits = |origin: &Origin| {
             (origin.side, origin.framing) == (Side::Dialler, Framing::Shared) && origin.hello == wanted
         };
-        let connection = connections.values().find(|connection| fits(connection.origin()))?;
+        let connection = connections.iter().find(|connection| fits(connection.origin()))?;
         Some(connection.open(hello.from_shard, hello.to_shard))
     }
 
@@ -84,7 +84,7 @@ impl Lane {
         let mut has_more = false;
         let is_complete = self.poller.for_each_ready(|id, flags| {
             let id = ConnectionId(id);
-            let Some(connection) = self.connections.read().get(&id).cloned() else { return };
+            let Some(connection) = self.find(id) else { return };
             buffer.clear();
             buffer.reserve(READ_BYTES);
             match connection.read(flags, buffer, events) {
@@ -92,21 +92,39 @@ impl Lane {
                     has_more |= flags.intersects(PEER_CLOSED | EventFlags::HUP | EventFlags::ERR)
                 }
                 Received::Part => has_more = true,
-                Received::End => drop(self.connections.write().remove(&id)),
+                Received::End => self.connections.write().retain(|other| other.id() != id),
             }
             traffic.in_bytes += buffer.len() as u64;
         });
         has_more || !is_complete
     }
 
+    #[inline]
+    fn find(&self, id: ConnectionId) -> Option<Arc<Connection>> {
+        let connections = self.connections.read();
+        let index = connections.binary_search_by_key(&id, |connection| connection.id()).ok()?;
+        Some(connections[index].clone())
+    }
+
+    /// Whether [`Self::flush`] has work.
+    pub fn has_output(&self) -> bool {
+        fence(Ordering::SeqCst);
+        self.connections.read().iter().any(|connection| connection.is_due())
+    }
+
     /// Sends what the links have queued, as far as the sockets take it.
     pub fn flush(&self, traffic: &mut Traffic) {
-        self.connections.read().values().for_each(|connection| connection.flush(traffic));
+        fence(Ordering::SeqCst);
+        let connections = self.connections.read();
+        connections
+            .iter()
+            .filter(|connection| connection.is_due())
+            .for_each(|connection| connection.flush(traffic));
     }
 
     /// Frees idle buffers, and closes the connections that have had no link since the last call. [`Self::flush`] must follow.
     pub fn tidy(&self) {
-        self.connections.read().values().for_each(|connection| connection.tidy());
+        self.connections.read().iter().for_each(|connection| connection.tidy());
     }
 }
 
@@ -174,9 +192,9 @@ mod tests {
         let links: Vec<_> = (0..8).map(|shard| lanes[0].open(&hello(shard)).unwrap()).collect();
         assert!(lanes[0].open(&hello(8)).is_none(), "it is of another lane");
         serve_until(&lanes, &mut accepted, |_| {
-            links[7].take_input(0).unwrap().state == crate::LinkState::Open
+            links[7].take_input(0, Vec::new()).unwrap().state == crate::LinkState::Open
         });
-        links.iter().for_each(|link| _ = link.send(vec![0; 100]));
+        links.iter().for_each(|link| _ = link.send(&mut vec![0; 100]));
         lanes[0].flush(&mut traffic);
         assert_eq!((traffic.sends_to_replicas, traffic.out_bytes), (1, 8 * 109));
         drop(links);
@@ -193,17 +211,16 @@ mod tests {
         std::thread::scope(|scope| {
             for link in &links {
                 scope.spawn(|| {
-                    for piece in pieces() {
-                        link.send(piece);
+                    for mut piece in pieces() {
+                        link.send(&mut piece);
                         lanes[0].flush(&mut Traffic::default());
                     }
                 });
             }
             serve_until(&lanes, &mut accepted, |links| {
-                links
-                    .iter()
-                    .zip(&mut received)
-                    .for_each(|(link, bytes)| bytes.extend(link.take_input(usize::MAX).unwrap().bytes));
+                links.iter().zip(&mut received).for_each(|(link, bytes)| {
+                    bytes.extend(link.take_input(usize::MAX, Vec::new()).unwrap().bytes)
+                });
                 lanes[1].flush(&mut Traffic::default());
                 received.iter().all(|bytes| bytes.len() >= all.len())
             });

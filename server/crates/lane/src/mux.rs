@@ -16,6 +16,8 @@ const WINDOW_BYTES: usize = 4 << 20;
 const TURN_BYTES: usize = 64 << 10;
 /// [`Mux::transmit`] stops once it has this much.
 const TRANSMIT_BYTES: usize = 256 << 10;
+/// An empty buffer of up to this size is used again, until the next [`Mux::tidy`].
+const BUFFER_BYTES_KEPT: usize = 256 << 10;
 /// Far more than two lanes need, even while their shards are too busy to drop the closed ones.
 const LINKS_MAX: usize = 4096;
 
@@ -120,6 +122,17 @@ struct End {
 }
 
 impl End {
+    #[inline]
+    fn backlog(&self) -> Backlog {
+        Backlog {
+            queued_bytes: self.queued.bytes.len(),
+            longest_queued: self.queued.longest,
+            longest_sending: self.sending.longest,
+            memory_bytes: self.queued.bytes.capacity() + self.sending.bytes.capacity(),
+            blocked_at: (self.credit == 0 && self.has_unsent()).then_some(self.sent),
+        }
+    }
+
     fn has_unsent(&self) -> bool {
         !self.sending.bytes.is_empty() || !self.queued.bytes.is_empty()
     }
@@ -134,6 +147,14 @@ impl End {
     fn close(&mut self) {
         let input = std::mem::take(&mut self.input);
         *self = Self { shard: self.shard, state: LinkState::Closed, input, ..Self::default() };
+    }
+}
+
+#[inline]
+fn reuse(buffer: &mut Vec<u8>) {
+    buffer.clear();
+    if buffer.capacity() > BUFFER_BYTES_KEPT {
+        *buffer = Vec::new();
     }
 }
 
@@ -175,33 +196,34 @@ impl Mux {
         link
     }
 
-    /// Queues bytes, unless the link is closed.
-    pub(crate) fn send(&mut self, link: LinkNumber, bytes: Vec<u8>) {
-        let Some(end) = self.links.get_mut(&link).filter(|end| end.state != LinkState::Closed) else {
-            return;
-        };
-        end.queued.longest = end.queued.longest.max(bytes.len());
-        if end.queued.bytes.is_empty() {
-            end.queued.bytes = bytes;
-        } else {
-            end.queued.bytes.extend_from_slice(&bytes);
+    /// Queues bytes, unless the link is closed, and leaves an empty buffer in their place. Returns what was waiting before them.
+    pub(crate) fn send(&mut self, link: LinkNumber, bytes: &mut Vec<u8>) -> Backlog {
+        let end = self.links.get_mut(&link).expect("a link is here until it is removed");
+        let before = end.backlog();
+        if end.state != LinkState::Closed {
+            end.queued.longest = end.queued.longest.max(bytes.len());
+            if end.queued.bytes.is_empty() {
+                std::mem::swap(&mut end.queued.bytes, bytes);
+            } else {
+                end.queued.bytes.extend_from_slice(bytes);
+            }
+            end.ask_for_turn(link, &mut self.turns);
         }
-        end.ask_for_turn(link, &mut self.turns);
+        reuse(bytes);
+        before
     }
 
     pub(crate) fn backlog(&self, link: LinkNumber) -> Backlog {
-        let end = &self.links[&link];
-        Backlog {
-            queued_bytes: end.queued.bytes.len(),
-            longest_queued: end.queued.longest,
-            longest_sending: end.sending.longest,
-            memory_bytes: end.queued.bytes.capacity() + end.sending.bytes.capacity(),
-            blocked_at: (end.credit == 0 && end.has_unsent()).then_some(end.sent),
-        }
+        self.links[&link].backlog()
     }
 
-    /// Takes what has arrived, unless that is more than `bytes_max`.
-    pub(crate) fn take_input(&mut self, link: LinkNumber, bytes_max: usize) -> Option<Input> {
+    /// Takes what has arrived, unless that is more than `bytes_max`. Further input goes into the `spare` buffer.
+    pub(crate) fn take_input(
+        &mut self,
+        link: LinkNumber,
+        bytes_max: usize,
+        mut spare: Vec<u8>,
+    ) -> Option<Input> {
         let end = self.links.get_mut(&link).filter(|end| end.input.len() <= bytes_max)?;
         if self.framing == Framing::Shared && end.state == LinkState::Open {
             end.taken += end.input.len();
@@ -209,7 +231,8 @@ impl Mux {
                 Frame::Credit(std::mem::take(&mut end.taken) as u32).encode(link, &mut self.control);
             }
         }
-        Some(Input { bytes: std::mem::take(&mut end.input), state: end.state })
+        reuse(&mut spare);
+        Some(Input { bytes: std::mem::replace(&mut end.input, spare), state: end.state })
     }
 
     /// Closes a link, and drops its bytes of both directions.
@@ -231,6 +254,14 @@ impl Mux {
         self.links.remove(&link);
     }
 
+    /// Frees the empty buffers.
+    pub(crate) fn tidy(&mut self) {
+        for End { queued, sending, input, .. } in self.links.values_mut() {
+            let buffers = [&mut queued.bytes, &mut sending.bytes, input];
+            buffers.into_iter().filter(|buffer| buffer.is_empty()).for_each(Vec::shrink_to_fit);
+        }
+    }
+
     /// If it has no links: the number of the last one that it had.
     pub(crate) fn unused_since(&self) -> Option<LinkNumber> {
         self.links.is_empty().then_some(self.last_opened)
@@ -246,6 +277,7 @@ impl Mux {
     }
 
     /// Whether the socket should be read. Without frames, only TCP can slow the sender down.
+    #[inline]
     pub(crate) fn wants_input(&self) -> bool {
         self.framing == Framing::Shared || self.links.values().all(|end| end.input.len() < WINDOW_BYTES)
     }
@@ -256,13 +288,15 @@ impl Mux {
 
     /// Appends the next bytes for the socket.
     pub(crate) fn transmit(&mut self, out: &mut Vec<u8>) {
-        out.append(&mut self.control);
+        if !self.control.is_empty() {
+            out.append(&mut self.control);
+        }
         while out.len() < TRANSMIT_BYTES
             && let Some(link) = self.turns.pop_front()
         {
             let Some(end) = self.links.get_mut(&link).filter(|end| end.has_turn) else { continue };
             if end.sending.bytes.is_empty() {
-                end.sending = std::mem::take(&mut end.queued);
+                std::mem::swap(&mut end.sending, &mut end.queued);
             }
             let bytes = (end.sending.bytes.len() - end.offset).min(end.credit).min(TURN_BYTES);
             if self.framing == Framing::Shared {
@@ -273,7 +307,8 @@ impl Mux {
             end.sent += bytes as u64;
             end.credit -= bytes;
             if end.offset == end.sending.bytes.len() {
-                (end.sending, end.offset) = Default::default();
+                reuse(&mut end.sending.bytes);
+                (end.sending.longest, end.offset) = (0, 0);
             }
             end.has_turn = false;
             end.ask_for_turn(link, &mut self.turns);
@@ -296,8 +331,10 @@ impl Mux {
                 self.receive_data(link, part, notify)?;
                 continue;
             }
-            self.header.extend_from_slice(part);
-            if let Ok(header) = self.header[..].try_into() {
+            if part.len() < HEADER_BYTES {
+                self.header.extend_from_slice(part);
+            }
+            if let Ok(header) = part.try_into().or_else(|_| self.header[..].try_into()) {
                 self.header.clear();
                 let (frame, link) = Frame::decode(header).ok_or(Violation::Kind)?;
                 self.receive_frame(link, frame, notify)?;
@@ -322,6 +359,9 @@ impl Mux {
         if end.input.is_empty() {
             notify(Notice::Input(end.shard));
         }
+        end.input.reserve(
+            data.len() + if self.framing == Framing::Shared { self.arriving.1.min(TURN_BYTES) } else { 0 },
+        );
         end.input.extend_from_slice(data);
         Ok(())
     }

@@ -37,6 +37,7 @@ mod readiness;
 pub mod turns;
 #[cfg_attr(any(not(target_os = "linux"), feature = "portable"), path = "uring/absent.rs")]
 pub mod uring;
+mod wake_filter;
 
 use std::future::Future;
 use std::io;
@@ -49,6 +50,7 @@ pub use choice::{RuntimeChoice, SelectError, Selected};
 pub use kind::RuntimeKind;
 pub use local_notify::LocalNotify;
 pub use readiness::Readiness;
+pub use wake_filter::{WakeFilter, when_woken};
 
 /// Tasks run in one turn before the runtime looks for new I/O and due timers.
 ///

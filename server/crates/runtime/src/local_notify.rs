@@ -17,6 +17,8 @@ pub struct LocalNotify {
 #[derive(Debug, Default)]
 struct Inner {
     is_set: Cell<bool>,
+    /// A task that is running needs no wake-up: it finds the flag at its next wait.
+    is_waiting: Cell<bool>,
     waiter: RefCell<Option<Waker>>,
 }
 
@@ -29,7 +31,8 @@ impl LocalNotify {
     /// Sets the flag and makes the waiting task ready, behind all tasks that are ready already.
     #[inline]
     pub fn set(&self) {
-        if !self.inner.is_set.replace(true)
+        self.inner.is_set.set(true);
+        if self.inner.is_waiting.take()
             && let Some(waiter) = &*self.inner.waiter.borrow()
         {
             waiter.wake_by_ref();
@@ -44,6 +47,7 @@ impl LocalNotify {
             if self.inner.is_set.take() {
                 return Poll::Ready(());
             }
+            self.inner.is_waiting.set(true);
             let mut waiter = self.inner.waiter.borrow_mut();
             // The waker stays between waits: the task is the same, so this clones once in its life.
             if !waiter.as_ref().is_some_and(|known| known.will_wake(context.waker())) {

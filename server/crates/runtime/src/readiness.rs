@@ -1,5 +1,6 @@
 //! Waits for a descriptor that other threads may read too.
 
+use std::future::poll_fn;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
@@ -63,7 +64,7 @@ async fn level_triggered(source: &AsyncFd<Arc<OwnedFd>>) -> io::Result<()> {
         Epoll::yield_now().await;
         return Ok(());
     }
-    source.readable().await.map(|mut ready| ready.clear_ready())
+    poll_fn(|context| source.poll_read_ready(context)).await.map(|mut ready| ready.clear_ready())
 }
 
 fn has_input(descriptor: &OwnedFd, timeout: Timespec) -> io::Result<bool> {

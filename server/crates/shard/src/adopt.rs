@@ -70,6 +70,7 @@ impl Shard {
             Membership::Member { state: old, .. } if old.version > state.version => return,
             Membership::Member { .. } => {}
         }
+        self.expire_cycle.wake();
         let moved = self.has_resharded(&state);
         let has_new_quorum = self.cluster().is_some_and(|old| old.write_quorum != state.write_quorum);
         // The state in which this process was last active.

@@ -431,6 +431,12 @@ impl Blocked {
         filled
     }
 
+    /// Whether [`Self::take_served`] has any.
+    #[inline]
+    pub fn has_served(&self) -> bool {
+        !self.served.is_empty()
+    }
+
     /// Those whose waiting has ended.
     pub fn take_served(&mut self) -> Vec<Served> {
         std::mem::take(&mut self.served)

@@ -106,6 +106,12 @@ impl EventQueue {
         !self.pending.is_empty()
     }
 
+    /// Whether it has neither events nor a count of dropped ones.
+    #[inline]
+    pub fn is_idle(&self) -> bool {
+        self.pending.is_empty() && self.dropped == 0
+    }
+
     /// How many events were dropped for lack of memory since the last call.
     pub fn take_dropped_events(&mut self) -> u64 {
         std::mem::take(&mut self.dropped)

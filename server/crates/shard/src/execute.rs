@@ -1,5 +1,7 @@
 //! Executes requests. `routing::admit` says when they may run, and `routing::replies` when their replies may leave.
 
+use std::cell::Cell;
+
 use carousel_cluster::config::Feature;
 use carousel_cluster::planted::{Bug, is_planted};
 use carousel_commands::{
@@ -423,9 +425,18 @@ impl Shard {
             return false;
         }
         let (serve, local) = (&self.slots.serve, self.tables.local_slots());
-        let owned = |slot: SlotId| serve[local.index_of(slot)] == Serve::Leading;
+        // A slot that is led here, but cannot change just now, will be served again without a new map.
+        let has_skipped = Cell::new(false);
+        let owned = |slot: SlotId| {
+            let serve = serve[local.index_of(slot)];
+            has_skipped.update(|before| before || !matches!(serve, Serve::Leading | Serve::Elsewhere));
+            serve == Serve::Leading
+        };
         let expired =
             self.expire_cycle.step(&mut self.tables, &mut self.effects, &owned, now.unix_ms, budget);
+        if has_skipped.get() {
+            self.expire_cycle.wake();
+        }
         self.version_writes(now);
         if !self.effects.is_empty() {
             self.record_effects();

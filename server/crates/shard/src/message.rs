@@ -421,6 +421,7 @@ impl ToReplica {
 
 /// Appends a [`ToReplica::Record`] frame without owning the record: the hot path's encoding.
 pub fn encode_record(out: &mut Vec<u8>, record: &[u8]) {
+    out.reserve(FRAME_HEADER_BYTES + record.len());
     frame(out, 2, |out| out.extend_from_slice(record));
 }
 
@@ -562,11 +563,27 @@ const ANNOUNCED_BYTES_TRUSTED: usize = 16 * 1024 * 1024;
 #[derive(Debug, Default)]
 pub struct Frames {
     rest: BytesMut,
+    /// `rest` is part of a small buffer that further input may use.
+    is_chunk: bool,
 }
 
 impl Frames {
+    /// As [`Self::push`]. Short input is copied, so that its buffer stays with the caller and nothing is allocated.
+    #[inline]
+    pub fn take_from(&mut self, input: &mut Vec<u8>) {
+        const CHUNK_BYTES: usize = 4096;
+        if input.len() > CHUNK_BYTES / 4 || !self.rest.is_empty() {
+            return self.push(std::mem::take(input).into());
+        }
+        if !self.is_chunk || self.rest.capacity() < input.len() {
+            (self.rest, self.is_chunk) = (BytesMut::with_capacity(CHUNK_BYTES), true);
+        }
+        self.rest.extend_from_slice(input);
+    }
+
     /// Adds what was read.
     pub fn push(&mut self, bytes: Bytes) {
+        self.is_chunk = false;
         if self.rest.is_empty() {
             self.rest = BytesMut::from(bytes); // the same memory
             return;
@@ -580,12 +597,20 @@ impl Frames {
     }
 
     /// The next message to a replica, or `None` until more bytes are there.
+    #[inline]
     pub fn next_to_replica(&mut self) -> Result<Option<ToReplica>, MessageError> {
+        if self.rest.is_empty() {
+            return Ok(None);
+        }
         self.next(ToReplica::decode)
     }
 
     /// The next message to a primary, or `None` until more bytes are there.
+    #[inline]
     pub fn next_to_primary(&mut self) -> Result<Option<ToPrimary>, MessageError> {
+        if self.rest.is_empty() {
+            return Ok(None);
+        }
         self.next(ToPrimary::decode)
     }
 
@@ -605,7 +630,7 @@ impl Frames {
             return Ok(None);
         }
         let mut body = self.rest.split_to(bytes).freeze();
-        if self.rest.is_empty() {
+        if self.rest.is_empty() && !self.is_chunk {
             self.rest = BytesMut::new(); // else a long frame's memory would be kept until the next one comes
         }
         let tag = body[4];

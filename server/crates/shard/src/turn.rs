@@ -241,12 +241,16 @@ impl Turn {
     }
 
     /// Takes back the memory of a turn's records, when they are written, unless tails keep part of it.
-    pub fn recycle(&mut self, log: Vec<Bytes>) {
-        let Some(Ok(mut buffer)) = log.into_iter().next().map(Bytes::try_into_mut) else { return };
-        if self.log.capacity() == 0 && buffer.capacity() <= KEPT_BYTES {
+    #[inline]
+    pub fn recycle(&mut self, log: &mut Vec<Bytes>) {
+        if self.log.capacity() == 0
+            && let Some(Ok(mut buffer)) = log.pop().map(Bytes::try_into_mut)
+            && buffer.capacity() <= KEPT_BYTES
+        {
             buffer.clear();
             self.log = buffer.into();
         }
+        log.clear();
     }
 
     /// The number of event-loop iterations whose records are durable.

@@ -5,6 +5,8 @@
 //! So a database's dead keys stay about a tenth of its keys with an expiry, whatever their rate and whatever other databases hold.
 //!
 //! A hash with expiring fields counts as such a key. A step that cannot remove all its due fields stays there.
+//!
+//! After a whole round in which the shard has changed nothing, a database *rests* until the first expiry that the round has seen.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -29,6 +31,9 @@ const VISIT_KEYS_MIN: usize = 20;
 
 /// The databases that are behind leave this fraction of a step to the others.
 const OTHERS_PART: usize = 8;
+
+/// The longest rest of a database.
+const REST_MS_MAX: u64 = 60_000;
 
 /// What a step found.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -56,6 +61,8 @@ pub struct ExpireCycle {
     behind: VecDeque<Database>,
     /// The database that has last had its turn among all.
     last_turn: Database,
+    /// [`EffectSink::pushed`] after the last step.
+    changes: u64,
 }
 
 /// Where the next visit of a database goes on.
@@ -64,15 +71,42 @@ struct Cursor {
     local_index: usize,
     position: ScanPosition,
     ttl: MeanTtl,
+    /// Nothing that this round has passed is due before this Unix time in ms.
+    first_due_ms: u64,
+    /// The time of the last visit, and the end of the rest.
+    rest_ms: Option<(u64, u64)>,
 }
 
 impl Default for Cursor {
     fn default() -> Self {
-        Self { local_index: 0, position: ScanPosition::START, ttl: MeanTtl::default() }
+        Self {
+            local_index: 0,
+            position: ScanPosition::START,
+            ttl: MeanTtl::default(),
+            first_due_ms: u64::MAX,
+            rest_ms: None,
+        }
     }
 }
 
 impl Cursor {
+    /// Whether a visit can do without a look. The time that the keys have left shrinks all the same.
+    fn rests_at(&mut self, now_ms: u64) -> bool {
+        self.rest_ms.take_if(|(_, until_ms)| now_ms >= *until_ms);
+        let Some((visited_ms, _)) = &mut self.rest_ms else { return false };
+        let passed_ms = now_ms.saturating_sub(std::mem::replace(visited_ms, now_ms));
+        self.ttl.last_ms = self.ttl.last_ms.map(|ms| (ms - passed_ms as f64).max(0.0));
+        true
+    }
+
+    fn end_round(&mut self, now_ms: u64) {
+        self.go_to_slot(0);
+        self.ttl.end_round();
+        let until_ms =
+            std::mem::replace(&mut self.first_due_ms, u64::MAX).min(now_ms.saturating_add(REST_MS_MAX));
+        self.rest_ms = Some((now_ms, until_ms));
+    }
+
     fn go_to_slot(&mut self, local_index: usize) {
         self.local_index = local_index;
         self.position = ScanPosition::START;
@@ -110,6 +144,11 @@ impl ExpireCycle {
         Self::default()
     }
 
+    /// Ends all rests, because keys or their owners may have changed without an effect.
+    pub fn wake(&mut self) {
+        self.cursors.values_mut().for_each(|cursor| (cursor.first_due_ms, cursor.rest_ms) = (0, None));
+    }
+
     /// The mean time that keys of a database with an expiry have left, in ms, about; 0 where none was seen.
     pub fn mean_ttl_ms(&self, database: Database) -> u64 {
         self.cursors
@@ -127,6 +166,9 @@ impl ExpireCycle {
         now_ms: u64,
         budget: usize,
     ) -> Expired {
+        if effects.pushed() != self.changes {
+            self.wake();
+        }
         let mut step = Step {
             tables,
             effects,
@@ -155,6 +197,7 @@ impl ExpireCycle {
             self.visit(&mut step, database, budget);
         }
         self.behind.extend(behind);
+        self.changes = step.effects.pushed();
         Expired { is_behind: !self.behind.is_empty(), ..step.found }
     }
 
@@ -219,15 +262,14 @@ struct Visit<'a> {
 impl Visit<'_> {
     /// Goes on to the last slot, and then from the first. Returns whether it has seen all keys that it may remove.
     fn run(&mut self, step: &mut Step<'_>) -> bool {
-        if step.tables.modes.is_frozen(self.database) {
+        if step.tables.modes.is_frozen(self.database) || self.cursor.rests_at(step.now_ms) {
             return true;
         }
         let mut is_whole_round = self.cursor.local_index == 0 && self.cursor.position == ScanPosition::START;
         while self.looks_left > 0 && self.passes_left > 0 && step.may_remove() {
             let Some(index) = step.tables.volatile.next_slot(self.database, self.cursor.local_index) else {
-                self.cursor.go_to_slot(0);
-                self.cursor.ttl.end_round();
-                if std::mem::replace(&mut is_whole_round, true) {
+                self.cursor.end_round(step.now_ms);
+                if std::mem::replace(&mut is_whole_round, true) || self.cursor.rests_at(step.now_ms) {
                     return true;
                 }
                 continue;
@@ -242,12 +284,13 @@ impl Visit<'_> {
                 self.skipped += 1;
                 return true;
             }
-            if !(step.owned)(slot)
-                || step.tables.has_held_keys(slot)
+            if !(step.owned)(slot) {
+                self.skipped += 1;
+            } else if step.tables.has_held_keys(slot)
                 || step.tables.is_standby(slot)
                 || step.tables.modes.has_only_strays(slot, self.database)
             {
-                self.skipped += 1;
+                (self.skipped, self.cursor.first_due_ms) = (self.skipped + 1, 0);
             } else if let Some(position) = self.walk(step, slot) {
                 self.cursor.position = position;
                 continue;
@@ -289,6 +332,11 @@ impl Visit<'_> {
             step.found.looked_at += 1;
             let has_due_fields = entry.expiring_hash().is_some_and(|hash| hash.has_due(step.now_ms));
             let is_gone = is_due(&entry, step.now_ms);
+            let horizon_ms = step.now_ms.saturating_add(REST_MS_MAX);
+            let fields_ms =
+                entry.expiring_hash().map(|hash| if hash.has_due(horizon_ms) { 0 } else { horizon_ms });
+            let due_ms = entry.expire_at_ms().unwrap_or(u64::MAX).min(fields_ms.unwrap_or(u64::MAX));
+            self.cursor.first_due_ms = self.cursor.first_due_ms.min(due_ms);
             if (is_gone || has_due_fields) && !step.tables.modes.is_stray(slot, self.database, entry.key()) {
                 step.name_bytes_left = step.name_bytes_left.saturating_sub(entry.key().len());
                 if is_gone { &mut due.keys } else { &mut due.hashes }.push(entry.key().to_vec());
@@ -351,6 +399,26 @@ mod tests {
         let mut cycle = ExpireCycle::new();
         let mut removed_by = |now_ms| cycle.step(&mut tables, &mut effects, &|_| true, now_ms, 200).removed;
         assert_eq!([10_001, 10_001, 20_001, u64::MAX, u64::MAX].map(&mut removed_by), [11, 0, 10, 29, 0]);
+    }
+
+    #[test]
+    fn a_database_rests_until_its_first_expiry_or_the_next_change() {
+        let (mut tables, mut effects) = (Tables::new(ShardId(0), 1, KeyHasher::new(3)), EffectSink::new());
+        let (slot, mut cycle) = (SlotId::new(5).unwrap(), ExpireCycle::new());
+        let mut step = |now_ms, new: Option<(&[u8], u64)>| {
+            if let Some((key, at_ms)) = new {
+                tables.set(tables.key_at(slot, Database::MAIN, key), key, b"", Some(at_ms), &mut effects);
+            }
+            let Expired { looked_at, removed, .. } =
+                cycle.step(&mut tables, &mut effects, &|_| true, now_ms, 100);
+            (looked_at > 0, removed, cycle.mean_ttl_ms(Database::MAIN))
+        };
+        assert_eq!(step(0, Some((b"late", 9000))), (true, 0, 9000));
+        assert_eq!(step(1000, None), (false, 0, 8000));
+        assert!(step(2000, Some((b"soon", 3000))).0);
+        step(2100, None);
+        assert!(!step(2900, None).0);
+        assert_eq!([3001, 3100, 9001].map(|now_ms| step(now_ms, None).1), [1, 0, 1]);
     }
 
     #[test]

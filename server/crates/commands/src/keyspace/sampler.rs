@@ -23,6 +23,8 @@ const SLOTS: usize = SlotId::COUNT as usize;
 pub struct Sampler {
     /// By slot; empty while it does nothing.
     requests: Vec<u32>,
+    /// The slots whose count has left zero.
+    used: Vec<SlotId>,
     /// Requests until the next sample.
     countdown: u32,
     /// The mean number of requests per sample.
@@ -35,7 +37,7 @@ pub struct Sampler {
 /// What a shard has counted since the last [`Sampler::take`].
 #[derive(Default, Debug)]
 pub struct Samples {
-    /// The slots that had requests.
+    /// The slots that had requests, in any order.
     pub requests: Vec<(SlotId, u32)>,
     /// Slot, database, the position in `names`, and the weight.
     keys: Vec<(SlotId, Database, Range<usize>, u32)>,
@@ -54,14 +56,17 @@ impl Samples {
 impl Sampler {
     pub(crate) fn new(seed: u64) -> Self {
         let (samples, dice) = (Samples::default(), Dice::new(seed));
-        Self { requests: Vec::new(), countdown: 1, interval: 1, samples, dice, meter: None }
+        Self { requests: Vec::new(), used: Vec::new(), countdown: 1, interval: 1, samples, dice, meter: None }
     }
 
     /// Counts a request. Returns whether to sample it.
     #[inline]
     pub(crate) fn count(&mut self, slot: SlotId) -> bool {
         let Some(requests) = self.requests.get_mut(slot.index()) else { return false };
-        *requests = requests.wrapping_add(1);
+        if *requests == 0 {
+            self.used.push(slot);
+        }
+        *requests = requests.saturating_add(1);
         self.countdown -= 1;
         self.countdown == 0
     }
@@ -87,8 +92,11 @@ impl Sampler {
     pub fn take(&mut self, elapsed_ms: u64) -> Samples {
         self.requests.resize(SLOTS, 0);
         let mut samples = std::mem::take(&mut self.samples);
-        let counts = SlotId::all().zip(&mut self.requests).filter(|(_, count)| **count > 0);
-        samples.requests = counts.map(|(slot, count)| (slot, std::mem::take(count))).collect();
+        samples.requests = self
+            .used
+            .drain(..)
+            .map(|slot| (slot, std::mem::take(&mut self.requests[slot.index()])))
+            .collect();
         let total: u64 = samples.requests.iter().map(|(_, count)| u64::from(*count)).sum();
         self.interval = (total * 1000 / elapsed_ms.max(1) / SAMPLES_PER_S as u64).clamp(1, 1 << 20) as u32;
         self.countdown = self.countdown.min(2 * self.interval - 1);

@@ -23,18 +23,18 @@ fn settle(ends: &mut [Mux; 2]) {
 }
 
 fn take(end: &mut Mux, link: LinkNumber) -> Input {
-    end.take_input(link, usize::MAX).unwrap()
+    end.take_input(link, usize::MAX, Vec::new()).unwrap()
 }
 
 #[test]
 fn a_shard_that_takes_nothing_stops_only_its_own_link() {
     let (mut ends, links) = pair(2);
-    ends[0].send(links[0], vec![1; 3 * WINDOW_BYTES]);
-    ends[0].send(links[1], b"first".into());
+    ends[0].send(links[0], &mut vec![1; 3 * WINDOW_BYTES]);
+    ends[0].send(links[1], &mut b"first".into());
     carry(&mut ends, 0);
     assert_eq!(take(&mut ends[1], links[1]).bytes, b"first", "it does not wait for the long record");
     settle(&mut ends);
-    ends[0].send(links[1], b"second".into());
+    ends[0].send(links[1], &mut b"second".into());
     settle(&mut ends);
     assert_eq!(take(&mut ends[1], links[1]).bytes, b"second");
     assert_eq!(ends[0].backlog(links[0]).blocked_at, Some(WINDOW_BYTES as u64));
@@ -48,7 +48,7 @@ fn a_shard_that_takes_nothing_stops_only_its_own_link() {
 #[test]
 fn what_arrived_before_the_end_of_a_connection_is_delivered() {
     let (mut ends, links) = pair(1);
-    ends[0].send(links[0], b"last".into());
+    ends[0].send(links[0], &mut b"last".into());
     settle(&mut ends);
     ends[1].end(&mut drop);
     assert_eq!(take(&mut ends[1], links[0]), Input { bytes: b"last".into(), state: LinkState::Closed });
@@ -78,7 +78,7 @@ fn a_single_link_has_no_frames_and_stops_reading_when_it_is_full() {
     end.receive(&vec![7; WINDOW_BYTES], &mut drop).unwrap();
     assert!(!end.wants_input());
     assert!(take(&mut end, link).bytes.len() == WINDOW_BYTES && end.wants_input());
-    end.send(link, b"ack".into());
+    end.send(link, &mut b"ack".into());
     end.transmit(&mut out);
     assert_eq!(out, b"ack");
 }
@@ -104,7 +104,7 @@ fn a_link_delivers_everything_in_order_or_a_prefix_and_its_end() {
                 1..200 => {
                     let bytes = &stream[sent[side][at]..stream.len().min(sent[side][at] + size)];
                     sent[side][at] += bytes.len();
-                    end.send(links[at], bytes.into());
+                    end.send(links[at], &mut bytes.into());
                 }
                 200..500 => {
                     let mut bytes = Vec::new();

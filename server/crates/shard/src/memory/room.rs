@@ -87,7 +87,14 @@ impl Memory {
     }
 
     /// Tells replicas with a limit how committed writes have changed their copies. Must follow the commits on the links.
+    #[inline]
     pub(crate) fn tell_growth(&mut self, config: &ShardConfig, slots: &Slots, primary: &mut Primary) {
+        if !self.replicas.is_empty() {
+            self.send_growth(config, slots, primary);
+        }
+    }
+
+    fn send_growth(&mut self, config: &ShardConfig, slots: &Slots, primary: &mut Primary) {
         let has_budgets = self.tracks_growth() && config.supports(Feature::Memory);
         for (peer, ReplicaRoom { account, uncommitted, told, .. }) in &mut self.replicas {
             uncommitted.retain(|(index, seq, _)| slots[*index].commit < *seq);

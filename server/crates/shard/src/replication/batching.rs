@@ -67,19 +67,24 @@ impl Primary {
             std::mem::take(&mut self.batching.records) >= config.options.limits.busy_records;
         self.batching.is_racing = true;
         if !self.batching.is_busy {
-            self.peers.iter_mut().for_each(|peer| peer.out.shrink_to_fit());
+            self.peers.iter_mut().for_each(|peer| peer.out.shrink_to(BUFFER_BYTES_MIN));
         }
     }
 
     /// Whether a link's buffer must be sent now. Nothing waits while a client asks for more copies than the quorum.
+    #[inline]
     fn is_urgent(&self, peer: PeerIndex) -> bool {
         let link = &self.peers[peer];
+        if link.out.is_empty() {
+            return false;
+        }
         let may_wait = self.batching.is_busy && !self.rounds.are_acks_watched();
         let waiting_max = if may_wait { link.batching.deferred_bytes.min(DEFERRED_BYTES_MAX) } else { 0 };
         link.out.len() > waiting_max
     }
 
     /// The followers of a slot whose next record may wait, as bits by their position.
+    #[inline]
     pub(super) fn deferrable_followers(&self, config: &ShardConfig, lead: &Lead) -> u64 {
         if !self.batching.is_busy || self.batching.is_racing || !matches!(lead.change, Change::None) {
             return 0;
@@ -124,20 +129,18 @@ impl Primary {
         (0..self.peers.len()).any(|peer| self.is_urgent(peer))
     }
 
-    /// Takes the buffers that must be sent now.
-    pub(crate) fn take_urgent(&mut self) -> Vec<(PeerIndex, Vec<u8>)> {
+    /// Gives `send` each buffer that must be sent now. It must leave an empty one.
+    #[inline]
+    pub(crate) fn send_urgent(&mut self, mut send: impl FnMut(PeerIndex, &mut Vec<u8>)) {
         // The race after a tick ends once an iteration's records have gone to all replicas.
         self.batching.is_racing &= self.batching.records == 0;
-        let mut sends = Vec::new();
         for peer in 0..self.peers.len() {
             if self.is_urgent(peer) {
                 let link = &mut self.peers[peer];
                 link.batching.deferred_bytes = 0;
-                let next = self.batching.next_buffer(link.out.len());
-                sends.push((peer, std::mem::replace(&mut link.out, next)));
+                send(peer, &mut link.out);
             }
         }
-        sends
     }
 }
 

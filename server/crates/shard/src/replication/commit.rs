@@ -148,7 +148,7 @@ pub(crate) fn quorum_seq(config: &ShardConfig, lead: &Lead, set: &[NodeId]) -> S
             .find(|follower| follower.node == node && follower.state == FollowerState::InStep)
             .map_or(Seq(0), |follower| follower.acked)
     };
-    let mut held = [Seq(0); crate::limits::REPLICAS_MAX];
+    let mut held = [Seq(0); REPLICAS_MAX];
     assert!(set.len() <= held.len(), "a set is bounded");
     for (held, &node) in held.iter_mut().zip(set) {
         *held = if node == config.options.me { lead.own_seq } else { acked(node) };

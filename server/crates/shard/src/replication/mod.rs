@@ -26,6 +26,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub use carousel_cluster::{quorum, successor as recovery};
+use carousel_commands::KeyAt;
 use carousel_protocol::{NodeId, ShardId};
 
 pub use crate::history::EpochHistory;
@@ -52,6 +53,10 @@ pub struct Primary {
 #[derive(Default)]
 pub(crate) struct Replica {
     links: BTreeMap<LinkId, Inbound>,
+    /// Unless set, no link has anything to send or to acknowledge.
+    may_have_answers: bool,
+    /// Memory for a group of frames, and for their keys.
+    pub(crate) scratch: (Vec<ToReplica>, Vec<KeyAt>),
     recent: recent::RecentRecords,
     /// Records that have arrived for copies which had caught up. A client may have waited for each.
     pub(crate) live_records: u64,

@@ -91,6 +91,14 @@ impl Primary {
         Some(index)
     }
 
+    /// Unless this holds, the bulk data of every link is [idle](crate::transfer::pacing::BulkState::Idle).
+    #[inline]
+    pub(crate) fn may_have_bulk(&self) -> bool {
+        self.peers
+            .iter()
+            .any(|peer| !peer.transfers.is_empty() || !peer.behind.is_empty() || peer.log_pass.is_some())
+    }
+
     /// Whether a link has transfers, so that the driver must call [`Self::time_sends`].
     #[inline]
     pub fn has_transfers_in_flight(&self) -> bool {
@@ -222,7 +230,7 @@ impl Primary {
         let Ack { peer, count, .. } = *ack;
         turn.news |= self.rounds.are_acks_watched();
         while self.peers[peer].in_flight.front()?.count <= count {
-            if ack.handled.is_multiple_of(GROUP_FRAMES) {
+            if ack.handled.is_multiple_of(GROUP_FRAMES) && self.peers[peer].in_flight.len() > 2 {
                 self.prefetch_acked(slots, peer, count);
             }
             ack.handled += 1;
@@ -249,7 +257,14 @@ impl Primary {
         None
     }
 
+    #[inline]
     pub(crate) fn tell_commits(&mut self, slots: &Slots, turn: &mut Turn) {
+        if !turn.commits.is_empty() {
+            self.send_commits(slots, turn);
+        }
+    }
+
+    fn send_commits(&mut self, slots: &Slots, turn: &mut Turn) {
         let mut commits = std::mem::take(&mut turn.commits);
         commits.dedup();
         for index in commits.drain(..) {

@@ -19,6 +19,9 @@ use crate::slot::{Attachment, LinkId, Role, Serve};
 use crate::turn::Turn;
 use crate::{Membership, ShardConfig, Slots};
 
+/// Nearly all answers are acks.
+const ANSWER_BYTES_KEPT: usize = 1024;
+
 impl Replica {
     /// Tells the primary whether it must not hand the slot to this shard yet.
     pub(crate) fn tell_loading(&mut self, cx: &Context<'_>, slot: SlotId, is_loading: bool) {
@@ -54,10 +57,12 @@ impl Replica {
     }
 
     pub(crate) fn link_mut(&mut self, link: LinkId) -> Option<&mut Inbound> {
+        self.may_have_answers = true;
         self.links.get_mut(&link)
     }
 
     pub(crate) fn links_mut(&mut self) -> impl Iterator<Item = (&LinkId, &mut Inbound)> {
+        self.may_have_answers = true;
         self.links.iter_mut()
     }
 
@@ -182,7 +187,7 @@ impl Replica {
     }
 
     pub(crate) fn answer(&mut self, link: LinkId, message: &ToPrimary) {
-        if let Some(inbound) = self.links.get_mut(&link) {
+        if let Some(inbound) = self.link_mut(link) {
             message.encode(&mut inbound.out);
         }
     }
@@ -258,21 +263,35 @@ impl Replica {
 
     #[inline]
     pub(crate) fn has_answers(&self) -> bool {
-        self.links.values().any(|link| !link.out.is_empty() || link.acked < link.received)
+        self.may_have_answers
+            && self.links.values().any(|link| !link.out.is_empty() || link.acked < link.received)
     }
 
-    /// Acknowledges all that has arrived, and takes the bytes for the primaries.
-    pub(crate) fn take_answers(&mut self) -> Vec<(LinkId, Vec<u8>)> {
-        self.links
-            .iter_mut()
-            .filter_map(|(&id, link)| {
-                if link.acked < link.received {
-                    link.acked = link.received;
-                    ToPrimary::Ack { count: link.acked }.encode(&mut link.out);
-                }
-                (!link.out.is_empty()).then(|| (id, std::mem::take(&mut link.out)))
-            })
-            .collect()
+    /// Acknowledges all that has arrived, and moves the bytes for the primaries to `answers`.
+    #[inline]
+    pub(crate) fn take_answers(&mut self, answers: &mut Vec<(LinkId, Vec<u8>)>) {
+        if !std::mem::take(&mut self.may_have_answers) {
+            return;
+        }
+        for (&id, link) in &mut self.links {
+            if link.acked < link.received {
+                link.acked = link.received;
+                ToPrimary::Ack { count: link.acked }.encode(&mut link.out);
+            }
+            if !link.out.is_empty() {
+                answers.push((id, std::mem::take(&mut link.out)));
+            }
+        }
+    }
+
+    /// Takes back the memory of an answer that has been sent.
+    pub(crate) fn recycle(&mut self, link: LinkId, buffer: Vec<u8>) {
+        if let Some(link) = self.links.get_mut(&link).filter(|link| link.out.capacity() == 0)
+            && buffer.is_empty()
+            && buffer.capacity() <= ANSWER_BYTES_KEPT
+        {
+            link.out = buffer;
+        }
     }
 }
 

@@ -4,7 +4,7 @@
 
 use std::collections::VecDeque;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use carousel_protocol::Seq;
 
 use super::Primary;
@@ -16,8 +16,29 @@ use crate::{ShardConfig, Slots};
 /// Records of a turn that are less than this part of its buffer are copied out of it, to be kept.
 const TAIL_COPIED_BELOW: usize = 4;
 
+/// The records of a turn with at most so many bytes are copied to a [`Chunk`], and the turn keeps its buffer.
+const SHORT_TURN_BYTES: usize = 2048;
+const CHUNK_BYTES: usize = 8 * SHORT_TURN_BYTES;
+
+/// One allocation for many short copies that are dropped in about the same order.
+#[derive(Default)]
+struct Chunk(BytesMut);
+
+impl Chunk {
+    #[inline]
+    fn copy(&mut self, bytes: &[u8]) -> Bytes {
+        if self.0.capacity() < bytes.len() && !self.0.try_reclaim(bytes.len()) {
+            self.0 = BytesMut::with_capacity(CHUNK_BYTES);
+        }
+        self.0.extend_from_slice(bytes);
+        self.0.split().freeze()
+    }
+}
+
 #[derive(Default)]
 pub(crate) struct Tails {
+    /// For the records that are kept, and for those of a turn that also has others.
+    chunks: [Chunk; 2],
     /// Oldest first. A record whose tail has been cleared is empty.
     records: VecDeque<(TailRecord, Tail)>,
     /// How many have left the queue.
@@ -113,29 +134,46 @@ impl Primary {
     }
 
     /// Makes the records of the turn so far available as tails.
+    #[inline]
     pub(crate) fn freeze_log(&mut self, config: &ShardConfig, slots: &mut Slots, turn: &mut Turn) {
-        if turn.log.is_empty() {
-            return;
+        if !turn.log.is_empty() {
+            self.freeze_records(config, slots, turn);
         }
-        let in_cluster = config.is_member();
-        let buffer_bytes = turn.log.capacity();
-        let log = Bytes::from(std::mem::take(&mut turn.log));
-        let mut tails = std::mem::take(&mut turn.tails);
-        // A slice keeps all of the buffer, where the records of others are too, and only the slices are counted.
-        let tail_bytes: usize = tails.iter().map(|(_, _, place)| place.len()).sum();
-        let copies = tail_bytes < buffer_bytes / TAIL_COPIED_BELOW;
-        if in_cluster && !copies {
+    }
+
+    fn freeze_records(&mut self, config: &ShardConfig, slots: &mut Slots, turn: &mut Turn) {
+        if !config.is_member() {
+            turn.tails.clear();
+        }
+        // A slice keeps all of its buffer, where the records of others are too, and only the slices are counted.
+        let tail_bytes: usize = turn.tails.iter().map(|(_, _, place)| place.len()).sum();
+        let is_short = turn.log.len() <= SHORT_TURN_BYTES;
+        let copies = tail_bytes < if is_short { turn.log.len() } else { turn.log.len() / TAIL_COPIED_BELOW };
+        let log = if is_short {
+            let log = self.tails.chunks[usize::from(copies)].copy(&turn.log);
+            turn.log.clear();
+            log
+        } else if copies {
+            std::mem::take(&mut turn.log).into()
+        } else {
+            if tail_bytes < turn.log.capacity() / TAIL_COPIED_BELOW {
+                turn.log.shrink_to_fit();
+            }
             // The tails keep this buffer, so it is not recycled.
-            turn.log = self.batching.next_buffer(log.len());
-        }
-        for (index, seq, place) in tails.drain(..) {
-            if in_cluster && slots[index].lead().is_some() {
-                let record = if copies { Bytes::copy_from_slice(&log[place]) } else { log.slice(place) };
+            let next = self.batching.next_buffer(turn.log.len());
+            std::mem::replace(&mut turn.log, next).into()
+        };
+        for (index, seq, place) in turn.tails.drain(..) {
+            if slots[index].lead().is_some() {
+                let record = match (copies, is_short) {
+                    (false, _) => log.slice(place),
+                    (true, true) => self.tails.chunks[0].copy(&log[place]),
+                    (true, false) => Bytes::copy_from_slice(&log[place]),
+                };
                 self.keep_tail(config, slots, index, seq, record);
             }
         }
         turn.frozen.push(log);
-        turn.tails = tails;
     }
 }
 

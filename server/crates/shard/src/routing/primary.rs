@@ -43,6 +43,24 @@ impl Peers<'_> {
     /// The bytes make no sense; close the link.
     pub fn from_replica(&mut self, now: Now, peer: PeerIndex, bytes: Bytes) -> Result<(), MessageError> {
         self.0.primary.peers[peer].frames.push(bytes);
+        self.handle_frames(now, peer)
+    }
+
+    /// As [`Self::from_replica`]. It may leave the buffer to the caller.
+    ///
+    /// # Errors
+    /// The bytes make no sense; close the link.
+    pub fn take_from_replica(
+        &mut self,
+        now: Now,
+        peer: PeerIndex,
+        input: &mut Vec<u8>,
+    ) -> Result<(), MessageError> {
+        self.0.primary.peers[peer].frames.take_from(input);
+        self.handle_frames(now, peer)
+    }
+
+    fn handle_frames(&mut self, now: Now, peer: PeerIndex) -> Result<(), MessageError> {
         while let Some(message) = self.0.primary.peers[peer].frames.next_to_primary()? {
             self.0.handle_to_primary(now, peer, message);
         }

@@ -12,7 +12,7 @@ use crate::budget::account::Usage;
 use crate::budget::coldness::Coldness;
 use crate::context::context;
 use crate::limits::TRANSFER_PART_BYTES_MAX;
-use crate::message::{KeySet, MessageError, ToReplica};
+use crate::message::{Frames, KeySet, MessageError, ToReplica};
 use crate::replication::prefetching::{GROUP_FRAMES, prefetch_frames, prefetch_pending};
 use crate::replication::replica::{note_commit, set_position, well_formed};
 use crate::replication::replica_read::{probe_answered, replica_read_quorum};
@@ -48,38 +48,17 @@ impl Peers<'_> {
     /// # Errors
     /// The bytes make no sense; close the link.
     pub fn from_primary(&mut self, link: LinkId, bytes: Bytes) -> Result<(), MessageError> {
-        let shard = &mut *self.0;
-        let Some(inbound) = shard.replica.link_mut(link) else { return Ok(()) };
-        inbound.frames.push(bytes);
-        let (mut group, mut keys) = (Vec::with_capacity(GROUP_FRAMES), Vec::new());
-        loop {
-            let inbound = shard.replica.link_mut(link).expect("links end only by inbound_down");
-            while group.len() < GROUP_FRAMES
-                && let Some(message) = inbound.frames.next_to_replica()?
-            {
-                group.push(message);
-            }
-            if group.is_empty() {
-                shard.keep_memory_posted();
-                return Ok(());
-            }
-            prefetch_frames(&shard.slots, &shard.tables, &group, &mut keys);
-            let mut received = 0;
-            for message in group.drain(..) {
-                received += u64::from(message.acknowledged());
-                match &message {
-                    ToReplica::TransferPart { effects, .. } => {
-                        shard.note_bulk_frame(link, received, effects.len())
-                    }
-                    ToReplica::Apply { slot } => {
-                        shard.note_bulk_frame(link, received, shard.pending_bytes(*slot))
-                    }
-                    _ => {}
-                }
-                shard.handle_to_replica(link, message)?;
-            }
-            shard.replica.link_mut(link).expect("links end only by inbound_down").received += received;
-        }
+        self.0.take_frames(link, |frames| frames.push(bytes)).map(drop)
+    }
+
+    /// As [`Self::from_primary`]. It may leave the buffer to the caller. Returns whether the iteration must be ended, which commit
+    /// positions alone seldom need.
+    ///
+    /// # Errors
+    /// The bytes make no sense; close the link.
+    pub fn take_from_primary(&mut self, link: LinkId, input: &mut Vec<u8>) -> Result<bool, MessageError> {
+        let has_others = self.0.take_frames(link, |frames| frames.take_from(input))?;
+        Ok(has_others || self.0.has_output() || self.0.feed.is_on())
     }
 
     /// Starts the probe that a pipelined read will need, so that the reads of a pipeline share one round trip.
@@ -149,6 +128,48 @@ impl Upkeep<'_> {
 }
 
 impl Shard {
+    /// Handles the frames that `add` completes. Returns whether any was more than a commit position.
+    fn take_frames(&mut self, link: LinkId, add: impl FnOnce(&mut Frames)) -> Result<bool, MessageError> {
+        let Some(inbound) = self.replica.link_mut(link) else { return Ok(false) };
+        add(&mut inbound.frames);
+        let ((mut group, mut keys), mut has_others) = (std::mem::take(&mut self.replica.scratch), false);
+        loop {
+            let inbound = self.replica.link_mut(link).expect("links end only by inbound_down");
+            while group.len() < GROUP_FRAMES
+                && let Some(message) = inbound.frames.next_to_replica()?
+            {
+                group.push(message);
+            }
+            let (is_last, mut received) = (group.len() < GROUP_FRAMES, 0);
+            // For one write, with the commit position of the one before, prefetching would only move the wait.
+            if group.len() > 2 {
+                prefetch_frames(&self.slots, &self.tables, &group, &mut keys);
+            }
+            for message in group.drain(..) {
+                received += u64::from(message.acknowledged());
+                has_others |= !matches!(message, ToReplica::Commit { .. });
+                match &message {
+                    ToReplica::TransferPart { effects, .. } => {
+                        self.note_bulk_frame(link, received, effects.len())
+                    }
+                    ToReplica::Apply { slot } => {
+                        self.note_bulk_frame(link, received, self.pending_bytes(*slot))
+                    }
+                    _ => {}
+                }
+                self.handle_to_replica(link, message)?;
+            }
+            if received > 0 {
+                self.replica.link_mut(link).expect("links end only by inbound_down").received += received;
+            }
+            if is_last {
+                self.replica.scratch = (group, keys);
+                self.keep_memory_posted();
+                return Ok(has_others);
+            }
+        }
+    }
+
     fn handle_to_replica(&mut self, link: LinkId, message: ToReplica) -> Result<(), MessageError> {
         match message {
             ToReplica::Offer { slot, epoch, attach } => {

@@ -6,7 +6,7 @@ use carousel_protocol::{Epoch, Seq, SlotId};
 use carousel_wal::record::{LogPosition, RecordHeader, RecordKind, append_record};
 
 use crate::context::context;
-use crate::slot::PeerIndex;
+use crate::slot::{LinkId, PeerIndex};
 use crate::transfer::change::Close;
 use crate::turn::KEPT_BYTES;
 use crate::view::{Log, Peers};
@@ -16,13 +16,26 @@ use crate::{Shard, TurnOutput};
 const PRUNED_BYTES_MIN: usize = 1 << 20;
 
 impl Peers<'_> {
-    /// Bytes for remote shards that follow.
+    /// Gives `send` the bytes for each remote shard that follows. It must leave an empty buffer, which the next bytes use.
     #[inline]
-    pub fn take_sends(&mut self) -> Vec<(PeerIndex, Vec<u8>)> {
+    pub fn send_with(&mut self, send: impl FnMut(PeerIndex, &mut Vec<u8>)) {
         let shard = &mut *self.0;
         shard.primary.tell_commits(&shard.slots, &mut shard.turn);
         shard.memory.tell_growth(&shard.config, &shard.slots, &mut shard.primary);
-        shard.primary.take_urgent()
+        shard.primary.send_urgent(send);
+    }
+
+    /// As [`Self::send_with`], into a list.
+    pub fn take_sends(&mut self) -> Vec<(PeerIndex, Vec<u8>)> {
+        let mut sends = Vec::new();
+        self.send_with(|peer, bytes| sends.push((peer, std::mem::take(bytes))));
+        sends
+    }
+
+    /// Takes back an emptied buffer of [`TurnOutput::to_primaries`].
+    #[inline]
+    pub fn recycle_answer(&mut self, link: LinkId, buffer: Vec<u8>) {
+        self.0.replica.recycle(link, buffer);
     }
 }
 
@@ -62,6 +75,12 @@ impl Shard {
             || self.effects.has_changes()
             || self.primary.has_urgent()
             || self.replica.has_answers()
+    }
+
+    /// Whether [`Self::durable`] has left something for the replicas.
+    #[inline]
+    pub fn has_sends(&self) -> bool {
+        !self.turn.commits.is_empty() || self.primary.has_urgent()
     }
 
     /// Bytes of records that wait for the end of the turn.
@@ -125,42 +144,57 @@ impl Shard {
 
     /// Ends the turn: what it leaves to be done.
     pub fn end_turn(&mut self) -> TurnOutput {
+        let mut output = TurnOutput::default();
+        self.end_turn_into(&mut output);
+        TurnOutput { to_replicas: self.peers().take_sends(), ..output }
+    }
+
+    /// As [`Self::end_turn`], into an output whose lists are empty. [`Peers::send_with`] must follow at once.
+    pub fn end_turn_into(&mut self, output: &mut TurnOutput) {
+        /// Both lists keep their memory.
+        #[inline]
+        fn pass_on<T>(from: &mut Vec<T>, to: &mut Vec<T>) {
+            if !from.is_empty() {
+                std::mem::swap(from, to);
+            }
+        }
+
         self.turn.more = false;
         self.queue_removal_events();
         self.transfers.apply_throttles(&mut context!(self));
-        if let Some(filled) = self.changes.take_batch(&self.config) {
-            filled.into_iter().for_each(|index| self.step_change(index, Close::Now));
+        if self.changes.has_work() {
+            if let Some(filled) = self.changes.take_batch(&self.config) {
+                filled.into_iter().for_each(|index| self.step_change(index, Close::Now));
+            }
+            self.begin_changes();
         }
-        self.begin_changes();
         self.primary.freeze_log(&self.config, &mut self.slots, &mut self.turn);
         self.feed.commit(&self.config, &self.slots, &self.turn);
-        self.primary.tell_commits(&self.slots, &mut self.turn);
-        let to_primaries = self.replica.take_answers();
-        let turn = self.turn.number;
-        self.turn.number += 1;
-        let made = std::mem::take(&mut self.turn.made);
-        if !self.turn.log_lost {
-            self.turn.unsure.push_back((turn, made));
+        self.replica.take_answers(&mut output.to_primaries);
+        output.can_send_bulk = self.primary.may_have_bulk() && self.announce_bulk();
+        let turn = &mut self.turn;
+        output.turn = turn.number;
+        turn.number += 1;
+        if turn.log_lost {
+            turn.made.clear();
+        } else if !turn.made.is_empty() {
+            turn.unsure.push_back((output.turn, std::mem::take(&mut turn.made)));
         }
-        let log = std::mem::take(&mut self.turn.frozen);
-        TurnOutput {
-            turn,
-            dial: std::mem::take(&mut self.turn.dial),
-            to_replicas: self.peers().take_sends(),
-            log: if self.config.options.log { log } else { Vec::new() },
-            set_aside: std::mem::take(&mut self.turn.set_aside),
-            needs_sync: std::mem::take(&mut self.turn.needs_sync),
-            quorum_held: self.turn.quorum_held.take(),
-            no_room: self.turn.no_room.take(),
-            evicting: std::mem::take(&mut self.turn.evicting),
-            log_reads: std::mem::take(&mut self.turn.log_reads),
-            to_primaries,
-            changes: std::mem::take(&mut self.turn.changes),
-            more: self.turn.more,
-            can_send_bulk: self.announce_bulk(),
-            can_grant: std::mem::take(&mut self.turn.can_grant) && self.transfers.is_driver_granting,
-            wants_indexing: std::mem::take(&mut self.turn.wants_indexing),
+        if !self.config.options.log {
+            turn.frozen.clear();
         }
+        pass_on(&mut turn.frozen, &mut output.log);
+        pass_on(&mut turn.dial, &mut output.dial);
+        pass_on(&mut turn.set_aside, &mut output.set_aside);
+        pass_on(&mut turn.evicting, &mut output.evicting);
+        pass_on(&mut turn.log_reads, &mut output.log_reads);
+        pass_on(&mut turn.changes, &mut output.changes);
+        output.needs_sync = std::mem::take(&mut turn.needs_sync);
+        output.quorum_held = turn.quorum_held.take();
+        output.no_room = turn.no_room.take();
+        output.more = turn.more;
+        output.can_grant = std::mem::take(&mut turn.can_grant) && self.transfers.is_driver_granting;
+        output.wants_indexing = std::mem::take(&mut turn.wants_indexing);
     }
 
     /// The log holds everything of the turns up to `turn` as firmly as `appendfsync` says.

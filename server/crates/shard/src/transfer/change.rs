@@ -61,6 +61,12 @@ impl SetChanges {
         self.waiting.len()
     }
 
+    /// Whether a change waits to begin, or to be closed.
+    #[inline]
+    pub(crate) fn has_work(&self) -> bool {
+        !self.waiting.is_empty() || !self.filled.is_empty()
+    }
+
     pub(crate) fn active(&self) -> usize {
         self.active
     }

@@ -110,6 +110,7 @@ impl Transfers {
     }
 
     /// Stops or resumes writers. This is done between turns, so never in the middle of a transaction.
+    #[inline]
     pub(crate) fn apply_throttles(&mut self, cx: &mut Context<'_>) {
         while let Some(index) = self.throttle_changes.pop() {
             cx.slots.refresh_serve(cx.config, cx.turn, index);

@@ -12,13 +12,16 @@ impl Tables {
     #[inline]
     pub fn count_command(&mut self, slot: SlotId, database: Database, spec: &CommandSpec, argv: Argv<'_>) {
         if self.sampler.count(slot) {
-            self.sample_command(database, spec, argv);
+            self.sample_command(slot, database, spec, argv);
         }
     }
 
     #[cold]
-    fn sample_command(&mut self, database: Database, spec: &CommandSpec, argv: Argv<'_>) {
+    fn sample_command(&mut self, slot: SlotId, database: Database, spec: &CommandSpec, argv: Argv<'_>) {
         let (weight, roll) = self.sampler.draw();
+        if spec.keys.is_one() && (1..argv.len()).contains(&(spec.keys.first as usize)) {
+            return self.sampler.push(slot, database.plain(), argv.get(spec.keys.first as usize), weight);
+        }
         let step = spec.key_indices(argv).count().div_ceil(KEYS_PER_REQUEST).max(1);
         for key in spec.key_indices(argv).skip(roll as usize % step).step_by(step).map(|at| argv.get(at)) {
             let slot = self.modes.slot_of(database, key);

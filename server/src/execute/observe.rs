@@ -68,6 +68,23 @@ impl Observer {
         Self { report: Some(Arc::new((wanted, Mutex::default()))), ..self.clone() }
     }
 
+    /// As [`Self::reporting`]. It uses the memory of its last report, if nothing else has that.
+    #[inline]
+    pub(crate) fn reporting_again(mut self, wanted: Wanted) -> Self {
+        let Some(report) = self.report.as_mut().and_then(Arc::get_mut) else { return self.reporting(wanted) };
+        report.0 = wanted;
+        self
+    }
+
+    /// Passes its report on, and begins a new one.
+    #[inline]
+    pub(crate) fn with_report(&self, send: impl FnOnce(&Report)) {
+        let Some(report) = &self.report else { return send(&Report::default()) };
+        let mut report = report.1.lock();
+        send(&report);
+        report.clear();
+    }
+
     pub(crate) fn take_report(&self) -> Report {
         self.report.as_ref().map(|report| std::mem::take(&mut *report.1.lock())).unwrap_or_default()
     }

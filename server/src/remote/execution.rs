@@ -171,7 +171,7 @@ impl Execution {
         if self.shard == handle.id {
             handle.enter_own().end_batch();
         }
-        self.receiver.finish(&self.results);
+        self.receiver.finish_sharing(&mut self.results);
         Halt::Finished
     }
 

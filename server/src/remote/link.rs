@@ -11,24 +11,26 @@
 //! | 12.. | body: a [`Call`] or a [`Response`] in postcard |
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::future::{Future, poll_fn};
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
-use std::task::Poll;
+use std::task::{Poll, Waker};
 use std::time::Duration;
 
-use carousel_node::limits::{CONNECTION_BUFFER_BYTES_KEPT, PEER_READ_BYTES};
+use carousel_node::limits::PEER_READ_BYTES;
 use carousel_peer::hello::{LinkKind, ShardLinkHello};
-use carousel_relay::Target;
-use carousel_runtime::{LocalNotify, Reader, Writer, clock, current};
+use carousel_relay::report::Report;
+use carousel_relay::{CallId, CopiedResults, Target};
+use carousel_runtime::{LocalNotify, Reader, Writer, current, when_woken};
 use carousel_tls::Socket;
 use futures::FutureExt as _;
 use futures::channel::oneshot;
+use hashbrown::HashMap;
 use serde::Serialize;
 
-use super::message::{Call, Response};
-use super::receive::{Inbound, Serving};
+use super::message::{BorrowedResults, Call, Relayed, Response};
+use super::receive::{Inbound, OpenBatches};
 use super::serve::{self, Origin};
 use super::{Lost, Proxy};
 use crate::worker::ShardHandle;
@@ -36,6 +38,8 @@ use crate::worker::either;
 use crate::worker::peer::{Protection, connect, is_from_member, notice_silence, supervise};
 
 const HEADER_BYTES: usize = 12;
+/// A link keeps buffers of up to this size. All clients of a thread share it.
+const BUFFER_BYTES_KEPT: usize = 4 * PEER_READ_BYTES;
 /// How often a link with open calls looks at its node.
 const REVIEW_PAUSE: Duration = Duration::from_millis(100);
 /// A link is closed after this long without a response, if its node is also unreachable or has lost its slots.
@@ -45,12 +49,42 @@ const SILENCE_NS_MAX: u64 = 300_000_000;
 #[derive(Default)]
 struct Outgoing {
     bytes: RefCell<Vec<u8>>,
-    more: LocalNotify,
+    writer: Sleeper,
+}
+
+/// A task that is woken at most once per wait.
+#[derive(Default)]
+struct Sleeper {
+    task: RefCell<Option<Waker>>,
+    is_waiting: Cell<bool>,
+}
+
+impl Sleeper {
+    #[inline]
+    fn wait(&self, task: &Waker) {
+        let mut known = self.task.borrow_mut();
+        if !known.as_ref().is_some_and(|known| known.will_wake(task)) {
+            *known = Some(task.clone());
+        }
+        self.is_waiting.set(true);
+    }
+
+    #[inline]
+    fn wake(&self) {
+        self.task.borrow().iter().filter(|_| self.is_waiting.take()).for_each(Waker::wake_by_ref);
+    }
 }
 
 impl Outgoing {
     fn send(&self, number: u64, body: &impl Serialize) {
-        let mut bytes = self.bytes.take();
+        self.push(number, body, 0);
+        self.writer.wake();
+    }
+
+    /// As [`Self::send`], for the link's own task, which writes next. The body has `bytes` beside its short fields.
+    fn push(&self, number: u64, body: &impl Serialize, bytes: usize) {
+        let (room, mut bytes) = (bytes + 256, self.bytes.take());
+        bytes.reserve(room);
         let start = bytes.len();
         bytes.extend_from_slice(&[0; 4]);
         bytes.extend_from_slice(&number.to_le_bytes());
@@ -59,24 +93,27 @@ impl Outgoing {
             u32::try_from(bytes.len() - start - HEADER_BYTES).expect("requests and replies are below 4 GiB");
         bytes[start..start + 4].copy_from_slice(&len.to_le_bytes());
         self.bytes.replace(bytes);
-        self.more.set();
     }
 
     /// Writes until that fails. It runs after the tasks that were ready, so one write carries the frames of them all.
     async fn write_to(&self, writer: &mut impl Writer, handle: &ShardHandle, before_write: impl Fn()) {
         let mut spare = Vec::new();
         loop {
-            if self.bytes.borrow().is_empty() {
-                self.more.wait().await;
-                continue;
-            }
+            poll_fn(|context| {
+                if !self.bytes.borrow().is_empty() {
+                    return Poll::Ready(());
+                }
+                self.writer.wait(context.waker());
+                Poll::Pending
+            })
+            .await;
             let bytes = self.bytes.replace(spare);
             before_write();
             handle.metrics.peer_out_bytes.add(bytes.len() as u64);
             handle.release_mutex();
             let (Ok(()), mut bytes) = writer.write_all(bytes).await else { return };
             bytes.clear();
-            spare = if bytes.capacity() > CONNECTION_BUFFER_BYTES_KEPT { Vec::new() } else { bytes };
+            spare = if bytes.capacity() > BUFFER_BYTES_KEPT { Vec::new() } else { bytes };
         }
     }
 }
@@ -104,23 +141,60 @@ async fn read_frames(
         }
         let done = filled.len() - rest.len();
         buffer = filled;
-        buffer.drain(..done);
+        if done == buffer.len() {
+            buffer.clear();
+        } else {
+            buffer.drain(..done);
+        }
         if done > 0 {
-            buffer.shrink_to(4 * PEER_READ_BYTES);
+            buffer.shrink_to(BUFFER_BYTES_KEPT);
         }
     }
+}
+
+/// The responses to the batches of one relay.
+#[derive(Default)]
+pub(super) struct Inbox {
+    responses: RefCell<VecDeque<BatchResponse>>,
+    relay: Sleeper,
+}
+
+/// It has the count for [`crate::execute::observe::Observer::replay`] in the middle.
+pub(super) type BatchResponse = (CallId, u64, Result<(CopiedResults, Report), Lost>);
+
+impl Inbox {
+    /// After `None`, the task is woken by the next response.
+    #[inline]
+    pub(super) fn next(&self, task: &Waker) -> Option<BatchResponse> {
+        let response = self.responses.borrow_mut().pop_front();
+        if response.is_none() {
+            self.relay.wait(task);
+        }
+        response
+    }
+
+    fn put(&self, response: BatchResponse) {
+        self.responses.borrow_mut().push_back(response);
+        self.relay.wake();
+    }
+}
+
+/// Who gets a response.
+enum Caller {
+    Future(oneshot::Sender<Response>),
+    Relay(Rc<Inbox>, CallId, u64),
 }
 
 /// The calling end.
 #[derive(Default)]
 pub(super) struct Link {
     out: Outgoing,
-    calls: RefCell<BTreeMap<u64, oneshot::Sender<Response>>>,
+    calls: RefCell<HashMap<u64, Caller>>,
     last_number: Cell<u64>,
     /// The calls up to this one may have reached the other node.
     written_number: Cell<u64>,
-    /// Since when a response is awaited in vain.
-    silent_since_ns: Cell<u64>,
+    /// Since the last review, a response has come, or a call has found no other open.
+    is_lively: Cell<bool>,
     has_calls: LocalNotify,
     is_closed: Cell<bool>,
     closed: LocalNotify,
@@ -149,34 +223,84 @@ impl Link {
     /// Fails the open calls, and sends nothing more.
     pub(super) fn close(&self) {
         self.is_closed.set(true);
-        self.calls.take();
+        let mut calls = Vec::from_iter(self.calls.take());
+        calls.sort_unstable_by_key(|(number, _)| *number);
+        for (number, caller) in calls {
+            if let Caller::Relay(inbox, call, reports) = caller {
+                inbox.put((call, reports, Err(self.lost(number))));
+            }
+        }
         self.out.bytes.take();
         self.closed.set();
     }
 
-    pub(super) fn call(self: Rc<Self>, call: &Call) -> impl Future<Output = Result<Response, Lost>> + use<> {
-        let (number, (sender, response)) = (self.last_number.get() + 1, oneshot::channel());
+    fn lost(&self, number: u64) -> Lost {
+        Lost { is_uncertain: number <= self.written_number.get() }
+    }
+
+    /// Sends a call, unless the link is closed. Returns its number.
+    fn open(&self, call: &Call, caller: Caller) -> u64 {
+        let number = self.last_number.get() + 1;
         self.last_number.set(number);
-        if self.calls.borrow().is_empty() {
-            self.silent_since_ns.set(clock::now_ns());
-            self.has_calls.set();
-        }
         if !self.is_closed() {
-            self.calls.borrow_mut().insert(number, sender);
-            self.out.send(number, call);
+            let mut calls = self.calls.borrow_mut();
+            if calls.is_empty() {
+                self.is_lively.set(true);
+                self.has_calls.set();
+            }
+            calls.insert(number, caller);
+            self.out.push(
+                number,
+                call,
+                if let Call::Batch(relayed) = call { relayed.batch.requests.len() } else { 0 },
+            );
+            self.out.writer.wake();
         }
-        let open = OpenCall { link: self, number, is_await: call.awaits() };
-        async move { response.await.map_err(|_| Lost { is_uncertain: number <= open.link.written_number.get() }) }
+        number
+    }
+
+    pub(super) fn call(self: Rc<Self>, call: &Call) -> impl Future<Output = Result<Response, Lost>> + use<> {
+        let (sender, response) = oneshot::channel();
+        let open =
+            OpenCall { number: self.open(call, Caller::Future(sender)), link: self, is_await: call.awaits() };
+        async move { response.await.map_err(|_| open.link.lost(open.number)) }
+    }
+
+    /// Sends a batch over a link that is not closed. Its response goes to the inbox, with `id` and `reports`.
+    pub(super) fn send_batch(&self, batch: Relayed, inbox: &Rc<Inbox>, id: CallId, reports: u64) {
+        self.open(&Call::Batch(batch), Caller::Relay(inbox.clone(), id, reports));
+    }
+
+    /// Passes a response on. `None` if it does not decode.
+    fn respond(&self, number: u64, body: &[u8]) -> Option<()> {
+        let caller = self.calls.borrow_mut().remove(&number);
+        match caller {
+            Some(Caller::Future(caller)) => drop(caller.send(postcard::from_bytes(body).ok()?)),
+            Some(Caller::Relay(inbox, call, reports)) => {
+                let results = BorrowedResults::decode(body).map(|(results, report)| (results.into(), report));
+                inbox.put((call, reports, results.ok_or(self.lost(number))));
+            }
+            None => {}
+        }
+        Some(())
     }
 
     /// Completes when the cluster has given up on the node. Its machine may still acknowledge what it is sent.
     async fn until_abandoned(&self, handle: &ShardHandle, target: Target) {
+        let mut silent_since_ns = handle.now().mono_ns;
         loop {
             if self.calls.borrow().is_empty() {
                 self.has_calls.wait().await;
             }
+            let mut review = || {
+                if self.is_lively.take() {
+                    silent_since_ns = handle.now().mono_ns;
+                }
+                handle.now().mono_ns > silent_since_ns + SILENCE_NS_MAX
+            };
+            review();
             current::sleep(REVIEW_PAUSE).await;
-            let is_silent = handle.now().mono_ns > self.silent_since_ns.get() + SILENCE_NS_MAX;
+            let is_silent = review();
             if let Some(node) = target.node.filter(|_| is_silent && !self.calls.borrow().is_empty()) {
                 let map = handle.node.map();
                 let serves =
@@ -195,20 +319,18 @@ impl Link {
         };
         let is_accepted = LocalNotify::default();
         let take = |number, body: &[u8]| {
-            self.silent_since_ns.set(handle.now().mono_ns);
+            self.is_lively.set(true);
             if number == 0 {
                 is_accepted.set();
-            } else if let Some(caller) = self.calls.borrow_mut().remove(&number) {
-                let _ = caller.send(postcard::from_bytes(body).ok()?);
             }
-            Some(())
+            self.respond(number, body)
         };
         supervise(handle, (node, protection), stream, async |reader, writer| {
             let write = async {
                 is_accepted.wait().await;
                 self.out.write_to(writer, handle, || self.written_number.set(self.last_number.get())).await;
             };
-            either(read_frames(reader, handle, take), write).await;
+            either(when_woken(read_frames(reader, handle, take)), write).await;
         })
         .await;
     }
@@ -216,11 +338,8 @@ impl Link {
 
 /// Connects a link and runs it. When it ends, its open calls fail.
 pub(super) async fn dial(handle: Rc<ShardHandle>, link: Rc<Link>, target: Target) {
-    either(
-        link.closed.wait(),
-        either(Box::pin(link.carry(&handle, target)), link.until_abandoned(&handle, target)),
-    )
-    .await;
+    let ended = when_woken(either(link.closed.wait(), link.until_abandoned(&handle, target)));
+    either(ended, Box::pin(link.carry(&handle, target))).await;
     link.close();
 }
 
@@ -238,20 +357,17 @@ pub(super) async fn accept(proxy: Rc<Proxy>, hello: ShardLinkHello, socket: Sock
     let (out, inbound) = (Rc::new(Outgoing::default()), Inbound::new(handle.id, is_fenced.clone()));
     // Dropping one of these cancels its call.
     let awaits = Rc::new(RefCell::new(BTreeMap::new()));
-    let batches = RefCell::new(Vec::<(u64, Serving)>::new());
+    let batches = RefCell::new(OpenBatches::default());
+    let send_results = |number, results: &[u8], report: &Report| {
+        out.push(number, &BorrowedResults::encode(results, report), results.len());
+    };
     // It is polled after each read, and before the write.
     let respond = poll_fn(|context| {
-        batches.borrow_mut().retain_mut(|(number, batch)| {
-            let Poll::Ready(response) = batch.poll(handle, context) else { return true };
-            out.send(*number, &response);
-            handle.metrics.open_batches.sub(1);
-            false
-        });
+        batches.borrow_mut().respond(handle, context, send_results);
         Poll::Pending
     });
     out.send(0, &());
     let take = |number, body: &[u8]| {
-        let out = out.clone();
         let call = postcard::from_bytes(body).ok()?;
         if matches!(call, Call::Batch(_) | Call::Steps { .. } | Call::AuthoredSteps { .. } | Call::Search(_))
         {
@@ -262,11 +378,9 @@ pub(super) async fn accept(proxy: Rc<Proxy>, hello: ShardLinkHello, socket: Sock
             _ if is_fenced.is_set() => {}
             Call::Cancel => drop(awaits.borrow_mut().remove(&number)),
             Call::Batch(_) if handle.node.ignores_relayed.load(Ordering::Relaxed) => {}
-            Call::Batch(relayed) => {
-                handle.metrics.open_batches.add(1);
-                batches.borrow_mut().push((number, inbound.serve(handle, relayed)));
-            }
+            Call::Batch(relayed) => batches.borrow_mut().serve(handle, &inbound, number, relayed),
             call => {
+                let out = out.clone();
                 let ((is_wanted, cancelled), awaits) = (oneshot::channel(), awaits.clone());
                 awaits.borrow_mut().extend(call.awaits().then_some((number, is_wanted)));
                 let origin = Origin { sender: Some(hello.from), is_fenced: is_fenced.clone(), cancelled };
@@ -279,12 +393,12 @@ pub(super) async fn accept(proxy: Rc<Proxy>, hello: ShardLinkHello, socket: Sock
         Some(())
     };
     supervise(handle, (hello.from, protection), stream, async |reader, writer| {
-        let traffic =
-            either(read_frames(reader, handle, take), either(respond, out.write_to(writer, handle, || ())));
-        either(traffic, inbound.until_fenced()).await;
+        let (read, write) =
+            (when_woken(read_frames(reader, handle, take)), out.write_to(writer, handle, || ()));
+        either(either(read, either(respond, write)), when_woken(inbound.until_fenced())).await;
     })
     .await;
     is_fenced.set();
     awaits.take();
-    handle.metrics.open_batches.sub(batches.take().len() as u64);
+    handle.metrics.open_batches.sub(batches.take().count() as u64);
 }

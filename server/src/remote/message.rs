@@ -189,3 +189,43 @@ pub(super) enum Response {
     IsConnected(bool),
     Scope(Box<super::scope::Answer>),
 }
+
+/// A [`Response::Results`] that does not own its bytes.
+pub(super) struct BorrowedResults<'a>(&'a [u8]);
+
+impl<'a> BorrowedResults<'a> {
+    /// The number of that variant.
+    const VARIANT: u8 = 7;
+
+    pub(super) fn encode(results: &'a [u8], report: &'a Report) -> impl Serialize {
+        (Self::VARIANT, Self(results), report)
+    }
+
+    /// `None` for any other response.
+    pub(super) fn decode(body: &'a [u8]) -> Option<(&'a [u8], Report)> {
+        postcard::from_bytes(body.strip_prefix(&[Self::VARIANT])?).ok()
+    }
+}
+
+impl Serialize for BorrowedResults<'_> {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_bytes(self.0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use carousel_protocol::command_table::CommandId;
+
+    use super::*;
+
+    #[test]
+    fn borrowed_results_have_the_bytes_of_their_response() {
+        let (results, mut report) = (vec![7; 300], Report::default());
+        report.count(CommandId::Get.into(), 1000);
+        let body = postcard::to_extend(&BorrowedResults::encode(&results, &report), Vec::new()).unwrap();
+        let (decoded, report) = BorrowedResults::decode(&body).unwrap();
+        assert_eq!((decoded, report.totals.len()), (&results[..], 1));
+        assert_eq!(postcard::to_extend(&Response::Results(Blob(results), report), Vec::new()).unwrap(), body);
+    }
+}

@@ -1,14 +1,15 @@
 //! Takes relayed batches, and keeps each client's in order. They come over a link to the shard's own thread, or from a client of this
 //! node on that client's thread.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use carousel_commands::DirtyFlag;
-use carousel_protocol::ShardId;
+use carousel_protocol::{Seq, ShardId, SlotId};
+use carousel_relay::report::Report;
 use carousel_relay::{Receiver, Requests, Results};
 use carousel_runtime::current;
 use carousel_shard::CommitWait;
@@ -19,13 +20,15 @@ use futures::future::Either;
 use hashbrown::HashMap;
 
 use super::execution::{Completed, Execution, Halt};
-use super::message::{Relayed, Response};
+use super::message::Relayed;
 use crate::execute::messages::Underway;
 use crate::execute::observe::Observer;
 use crate::worker::{Released, ShardHandle, Since};
 
 /// A link forgets a client after one or two such periods without a batch.
 const SWEEP_PAUSE: Duration = Duration::from_secs(1);
+
+const SPARE_OBSERVERS_MAX: usize = 256;
 
 /// One way into a shard.
 pub(super) struct Inbound {
@@ -70,9 +73,17 @@ impl Inbound {
         observer: Observer,
     ) -> Started {
         let (origin, shard, arrived) = (batch.first.origin, self.shard, handle.now());
-        let previous = batch.follows().then(|| self.clients.borrow_mut().remove(&origin)).flatten();
+        let previous = self.clients.borrow_mut().remove(&origin);
+        let previous =
+            previous.filter(|(previous, _)| batch.follows() || matches!(previous, Previous::Finished(_)));
         let begin = move |previous: Option<Box<Receiver>>, is_fenced: &DirtyFlag| {
-            let receiver = Box::new(Receiver::new(previous.map(|previous| *previous), &batch, is_fenced));
+            let receiver = match previous {
+                Some(mut receiver) => {
+                    receiver.take_batch(&batch);
+                    receiver
+                }
+                None => Box::new(Receiver::new(None, &batch, is_fenced)),
+            };
             Execution::new(
                 (shard, receiver),
                 (Requests::decode(batch.requests.0), sources),
@@ -131,17 +142,6 @@ impl Inbound {
         self.clients.borrow_mut().insert(origin, (previous, true));
         started
     }
-
-    /// Executes another node's batch.
-    pub(super) fn serve(
-        &self,
-        handle: &Rc<ShardHandle>,
-        Relayed { batch, sources, wanted }: Relayed,
-    ) -> Serving {
-        handle.expect_requests(batch.requests.len());
-        let observer = Observer::default().reporting(wanted);
-        Serving { started: self.execute(handle, batch, sources, observer.clone()), observer, since: None }
-    }
 }
 
 /// Passes results on once their messages have been delivered, so that no later request overtakes those. If any were dropped, the
@@ -155,32 +155,83 @@ async fn send_after_messages(results: Results, underway: Vec<Underway>, done: on
     drop(done.send(results));
 }
 
-/// Another node's batch, until its commit.
-pub(super) struct Serving {
+/// The batches of a link, until their commits.
+#[derive(Default)]
+pub(super) struct OpenBatches {
+    batches: Vec<Serving>,
+    /// Observers whose reports have been sent.
+    spare: Vec<Observer>,
+}
+
+struct Serving {
+    number: u64,
     started: Started,
     observer: Observer,
     since: Option<Since>,
 }
 
-impl Serving {
-    pub(super) fn poll(&mut self, handle: &ShardHandle, context: &mut Context<'_>) -> Poll<Response> {
-        match &mut self.started {
-            Either::Right(running) => {
-                self.started = Either::Left(ready!(running.poll_unpin(context)).unwrap_or_default());
-                self.poll(handle, context)
+impl OpenBatches {
+    pub(super) fn count(&self) -> usize {
+        self.batches.len()
+    }
+
+    /// Executes another node's batch. `number` is that of its call.
+    pub(super) fn serve(
+        &mut self,
+        handle: &Rc<ShardHandle>,
+        inbound: &Inbound,
+        number: u64,
+        relayed: Relayed,
+    ) {
+        let Relayed { batch, sources, wanted } = relayed;
+        handle.metrics.open_batches.add(1);
+        handle.expect_requests(batch.requests.len());
+        let observer = self.spare.pop().unwrap_or_default().reporting_again(wanted);
+        let started = inbound.execute(handle, batch, sources, observer.clone());
+        self.batches.push(Serving { number, started, observer, since: None });
+    }
+
+    /// Gives `send` the results that need not wait any longer.
+    pub(super) fn respond(
+        &mut self,
+        handle: &ShardHandle,
+        context: &mut Context<'_>,
+        send: impl Fn(u64, &[u8], &Report),
+    ) {
+        // The first commit that is open. It wakes the task, and no later one of its slot ends before it.
+        let awaited = Cell::new(None::<(SlotId, Seq)>);
+        self.batches.retain_mut(|Serving { number, started, observer, since }| {
+            if let Either::Right(running) = started {
+                let Poll::Ready(results) = running.poll_unpin(context) else { return true };
+                *started = Either::Left(results.unwrap_or_default());
             }
-            Either::Left(results) => {
-                let outcome = |wait, is_overdue| handle.outcome(handle.id, wait, is_overdue);
-                if !are_settled(handle, results, &mut self.since, outcome) {
-                    handle.wake_later(context.waker());
-                    return Poll::Pending;
+            let Either::Left(results) = started else { unreachable!("it has finished") };
+            let outcome = |wait, is_overdue: bool| match (wait, awaited.get()) {
+                (CommitWait::Commit { slot, seq, .. }, None) => {
+                    let outcome = handle.poll_outcome(context.waker(), handle.id, wait, is_overdue);
+                    awaited.set(outcome.is_none().then_some((slot, seq)));
+                    outcome
                 }
-                Poll::Ready(Response::Results(
-                    Blob(std::mem::take(&mut results.out)),
-                    self.observer.take_report(),
-                ))
+                (CommitWait::Commit { slot, seq, .. }, Some(first))
+                    if slot == first.0 && seq >= first.1 && !is_overdue =>
+                {
+                    None
+                }
+                _ => handle.outcome(handle.id, wait, is_overdue).or_else(|| {
+                    handle.wake_later(context.waker());
+                    None
+                }),
+            };
+            if !are_settled(handle, results, since, outcome) {
+                return true;
             }
-        }
+            observer.with_report(|report| send(*number, results.bytes(), report));
+            handle.metrics.open_batches.sub(1);
+            if self.spare.len() < SPARE_OBSERVERS_MAX {
+                self.spare.push(std::mem::take(observer));
+            }
+            false
+        });
     }
 }
 

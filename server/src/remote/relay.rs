@@ -17,7 +17,7 @@ use carousel_relay::{
     Action, Answered, CallId, Fate, Options, REROUTED_NS_MAX, Reach, RequestId, Requests, Results, Routes,
     Sender, Target, Traits,
 };
-use carousel_runtime::current;
+use carousel_runtime::{WakeFilter, current};
 use carousel_script::Mentions;
 use carousel_shard::Request;
 use carousel_shard::command::{Caller, OwnedCommand};
@@ -28,6 +28,7 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 
 use super::execution::{caller_of, digests_of};
+use super::link::Inbox;
 use super::message::{Call, Relayed, Response};
 use super::receive::{Inbound, are_settled};
 use super::transaction::{IsGone, RemoteWatch};
@@ -133,6 +134,9 @@ pub(crate) struct Relay {
     pub(crate) has_progressed: bool,
     actions: Vec<Action>,
     events: FuturesUnordered<LocalBoxFuture<'static, Event>>,
+    /// They seldom have news.
+    event_filter: WakeFilter,
+    inbox: Rc<Inbox>,
     awaits_map: bool,
     timer: Option<LocalBoxFuture<'static, ()>>,
     local: BTreeMap<ShardId, Local>,
@@ -154,6 +158,8 @@ impl Relay {
             has_progressed: false,
             actions,
             events,
+            event_filter: WakeFilter::default(),
+            inbox: Rc::default(),
             awaits_map,
             timer,
             local,
@@ -261,7 +267,6 @@ impl Relay {
     pub(crate) fn take(&mut self, id: RequestId, out: &mut Vec<u8>) -> Option<Fate> {
         let Answered { request, reply, fate, .. } =
             self.sender.first_answer().filter(|answered| answered.id == id)?;
-        out.extend_from_slice(reply);
         if fate != Fate::Replied
             && let mut requests = Requests::decode(request.into())
             && !requests.take_options(0).is_part
@@ -272,7 +277,7 @@ impl Relay {
                 reply,
             );
         }
-        self.is_due |= self.sender.pop_answer();
+        self.is_due |= self.sender.pop_answer_to(out);
         self.forget(id);
         Some(fate)
     }
@@ -302,18 +307,31 @@ impl Relay {
         while self.sender.has_relayed() {
             has_progressed |= self.is_due;
             self.flush();
-            while let Poll::Ready(Some(event)) = self.events.poll_next_unpin(context) {
+            while let Poll::Ready(Some(event)) =
+                self.event_filter.poll(context, |context| self.events.poll_next_unpin(context))
+            {
                 self.on_event(event);
                 has_progressed = true;
             }
             let handle = &self.proxy.handle;
+            while let Some((call, reports, response)) = self.inbox.next(context.waker()) {
+                match response {
+                    Ok((results, report)) => {
+                        self.observer.replay(handle, report, reports);
+                        self.sender.on_copied_results(handle.relay_time(), call, results);
+                    }
+                    Err(lost) => self.sender.on_lost(handle.relay_time(), call, lost.is_uncertain),
+                }
+                self.is_due |= !self.sender.has_started_all();
+                has_progressed = true;
+            }
             for (&shard, Local { committing, .. }) in &mut self.local {
                 let outcome =
                     |wait, is_overdue| handle.poll_outcome(context.waker(), shard, wait, is_overdue);
                 while let Some((call, results, _)) = committing
                     .pop_front_if(|(_, results, since)| are_settled(handle, results, since, outcome))
                 {
-                    self.sender.on_results(handle.relay_time(), call, results.out);
+                    self.sender.on_results(handle.relay_time(), call, results.into_bytes());
                     self.is_due |= !self.sender.has_started_all();
                     has_progressed = true;
                 }
@@ -337,7 +355,7 @@ impl Relay {
             let pause_ns = self.sender.advance(time, &self.proxy.routes(), &is_client_gone, &mut actions);
             self.timer = pause_ns.map(|ns| current::sleep(Duration::from_nanos(ns)).boxed_local());
             if !std::mem::replace(&mut self.awaits_map, true) {
-                self.events.push(self.proxy.next_map().map(|_| Event::NewMap).boxed_local());
+                self.expect(self.proxy.next_map().map(|_| Event::NewMap).boxed_local());
             }
             actions.drain(..).for_each(|action| self.act(action));
             self.actions = actions;
@@ -370,7 +388,13 @@ impl Relay {
             Action::Send { call: id, target, batch, needs_sources } => {
                 let sources =
                     if needs_sources { sources_of(handle, &batch.requests) } else { BTreeMap::new() };
-                call(id, target, Call::Batch(Relayed { batch, sources, wanted: wanted(handle) }))
+                let relayed = Relayed { batch, sources, wanted: wanted(handle) };
+                match proxy.link_to(target).filter(|_| !proxy.routes().has_old_peers) {
+                    Some(link) => {
+                        return link.send_batch(relayed, &self.inbox, id, handle.node.tracking.reports());
+                    }
+                    None => call(id, target, Call::Batch(relayed)),
+                }
             }
             Action::Settle { call: id, target, inquiries, write_quorum } => match write_quorum {
                 None => call(id, target, Call::Settle(inquiries)),
@@ -399,7 +423,12 @@ impl Relay {
                 return proxy.links.borrow_mut().remove(&target).into_iter().for_each(|link| link.close());
             }
         };
+        self.expect(event);
+    }
+
+    fn expect(&self, event: LocalBoxFuture<'static, Event>) {
         self.events.push(event);
+        self.event_filter.open();
     }
 
     /// Begins a `PUBLISH`, or a request on several slots.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use carousel_peer::hello::{LinkKind, ShardLinkHello};
 use carousel_protocol::{NodeId, ShardId};
-use carousel_runtime::{Stream, current};
+use carousel_runtime::{Stream, current, when_woken};
 use carousel_shard::Membership;
 use carousel_tls::ShardStream;
 use rustix::net::sockopt;
@@ -50,7 +50,11 @@ pub(crate) async fn supervise(
     let (mut reader, mut writer) = stream.split();
     // SAFETY: the halves keep the socket open until this function returns.
     let socket = unsafe { BorrowedFd::borrow_raw(socket) };
-    either(traffic(&mut reader, &mut writer), until_forbidden(handle, (node, protection), socket)).await;
+    either(
+        traffic(&mut reader, &mut writer),
+        when_woken(until_forbidden(handle, (node, protection), socket)),
+    )
+    .await;
 }
 
 /// A connection to the peer.

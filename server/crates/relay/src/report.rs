@@ -70,6 +70,15 @@ fn start_of(error: &[u8]) -> Blob {
 }
 
 impl Report {
+    /// Empties it, and keeps the memory of its totals.
+    #[inline]
+    pub fn clear(&mut self) {
+        self.totals.clear();
+        if self.event_bytes > 0 {
+            (self.events, self.is_incomplete, self.event_bytes) = Default::default();
+        }
+    }
+
     /// Counts a call.
     pub fn count(&mut self, entry: EntryId, spent_ns: u64) {
         match self.totals.iter_mut().find(|(own, ..)| own.0 == entry) {

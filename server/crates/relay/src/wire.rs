@@ -23,6 +23,7 @@ use carousel_shard::command::OwnedCommand;
 use carousel_shard::distributed::{Blob, Check};
 use carousel_shard::receipts::Ticket;
 use serde::{Deserialize, Serialize};
+use smallvec::SmallVec;
 
 const RESP3: u8 = 1;
 const COUNTS_AS_USE: u8 = 2;
@@ -129,9 +130,12 @@ pub fn encode(out: &mut Vec<u8>, request: Request<'_>, write_quorum: Option<u8>,
 /// Decoded requests.
 pub struct Requests {
     bytes: Vec<u8>,
-    args: Vec<ArgRange>,
-    list: Vec<Decoded>,
+    args: Args,
+    list: SmallVec<[Decoded; 1]>,
 }
+
+/// A batch of one request seldom needs an allocation.
+type Args = SmallVec<[ArgRange; 8]>;
 
 struct Decoded {
     spec: &'static CommandSpec,
@@ -145,7 +149,7 @@ struct Decoded {
 }
 
 impl Decoded {
-    fn read(all: &[u8], rest: &mut &[u8], args: &mut Vec<ArgRange>) -> Option<Self> {
+    fn read(all: &[u8], rest: &mut &[u8], args: &mut Args) -> Option<Self> {
         let slot = SlotId::new(u16::from_le_bytes(take(rest)?))?;
         let database = Database::new(u16::from_le_bytes(take(rest)?))?;
         let [flags] = take(rest)?;
@@ -179,7 +183,7 @@ impl Decoded {
         })
     }
 
-    fn read_with_options(all: &[u8], rest: &mut &[u8], args: &mut Vec<ArgRange>) -> Option<Self> {
+    fn read_with_options(all: &[u8], rest: &mut &[u8], args: &mut Args) -> Option<Self> {
         let mut this = Self::read(all, rest, args)?;
         if this.flags & HAS_OPTIONS != 0 {
             let mut options: Box<Options>;
@@ -208,8 +212,14 @@ impl Decoded {
 impl Requests {
     /// Decodes up to the first malformed request.
     pub fn decode(bytes: Vec<u8>) -> Self {
-        let (mut rest, mut args, mut list) = (&bytes[..], Vec::with_capacity(64), Vec::with_capacity(16));
-        while let Some(request) = Decoded::read_with_options(&bytes, &mut rest, &mut args) {
+        let (mut rest, mut args, mut list) = (&bytes[..], Args::new(), SmallVec::new());
+        while !rest.is_empty()
+            && let Some(request) = Decoded::read_with_options(&bytes, &mut rest, &mut args)
+        {
+            if list.len() == 1 {
+                list.reserve(15);
+                args.reserve(64);
+            }
             list.push(request);
         }
         Self { bytes, args, list }

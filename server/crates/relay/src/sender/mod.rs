@@ -15,6 +15,7 @@ use carousel_protocol::{Epoch, SlotId};
 use carousel_shard::Request;
 use carousel_shard::receipts::{Inquiry, Ticket};
 
+pub use self::responses::CopiedResults;
 use crate::order::{Earlier, Progress, Reach, Traits};
 use crate::routes::{Routes, Target};
 use crate::settle::Doubt;
@@ -28,6 +29,8 @@ pub const PAUSE_NS_MAX: u64 = 40_000_000;
 pub const REROUTED_NS_MAX: u64 = 2_000_000_000;
 /// Buffers that have grown above this are freed when they are empty.
 const BUFFER_BYTES_KEPT: usize = 64 << 10;
+/// A longer reply replaces an empty buffer, instead of being copied there.
+const MOVED_BYTES_MIN: usize = 2048;
 /// Requests on several slots that run at a time. The lengths of their replies are not known in advance, so the limit starts low, grows
 /// with each short reply and falls back after a long one.
 const TASKS: Range<usize> = 2..32;
@@ -327,6 +330,26 @@ impl Sender {
             reply: entry.reply(),
             fate,
         })
+    }
+
+    /// As [`Self::pop_answer`], and appends the reply to `out`.
+    #[inline]
+    pub fn pop_answer_to(&mut self, out: &mut Vec<u8>) -> bool {
+        let was_full = self.is_full();
+        let (bytes, range) = self.entries[0].reply.take().expect("it has an answer");
+        self.reply_bytes -= range.len();
+        match Rc::try_unwrap(bytes) {
+            Ok(bytes)
+                if out.is_empty()
+                    && bytes.len() == range.len()
+                    && bytes.len() > out.capacity().min(MOVED_BYTES_MIN) =>
+            {
+                *out = bytes
+            }
+            Ok(bytes) => out.extend_from_slice(&bytes[range]),
+            Err(bytes) => out.extend_from_slice(&bytes[range]),
+        }
+        self.pop_answer() | was_full
     }
 
     /// Forgets that request. Returns whether [`Self::advance`] is due, because requests may have waited for the memory.

@@ -16,8 +16,26 @@ use crate::wire::{Status, next_result};
 
 pub(super) enum Response {
     Results(Vec<u8>),
+    /// The first request has this reply, and the others no result.
+    Reply(Vec<u8>),
     Settled(Vec<Option<Settled>>),
-    Lost { is_uncertain: bool },
+    Lost {
+        is_uncertain: bool,
+    },
+}
+
+/// Results from a link's buffer. A reply that comes alone has a buffer to itself, which can [go on](Sender::pop_answer_to) to the socket.
+pub struct CopiedResults(Response);
+
+impl From<&[u8]> for CopiedResults {
+    #[inline]
+    fn from(results: &[u8]) -> Self {
+        let mut rest = results;
+        Self(match next_result(&mut rest) {
+            Some((Status::Answered, reply)) if rest.is_empty() => Response::Reply(reply.into()),
+            _ => Response::Results(results.into()),
+        })
+    }
 }
 
 impl Sender {
@@ -33,6 +51,12 @@ impl Sender {
     #[inline]
     pub fn on_results(&mut self, time: Time, call: CallId, results: Vec<u8>) {
         self.on_response(time, call, Response::Results(results));
+    }
+
+    /// As [`Self::on_results`].
+    #[inline]
+    pub fn on_copied_results(&mut self, time: Time, call: CallId, results: CopiedResults) {
+        self.on_response(time, call, results.0);
     }
 
     /// The response to inquiries.
@@ -100,9 +124,10 @@ impl Sender {
                     );
                     self.is_pause_due |= !self.doubts.is_empty();
                 }
-                (Content::Inquiries(_), Response::Results(_) | Response::Lost { .. }) => {
-                    self.is_pause_due = true
-                }
+                (
+                    Content::Inquiries(_),
+                    Response::Results(_) | Response::Reply(_) | Response::Lost { .. },
+                ) => self.is_pause_due = true,
             }
         }
     }
@@ -114,8 +139,9 @@ impl Sender {
         requests: &[RequestId],
         response: Response,
     ) {
+        let mut is_bare = matches!(response, Response::Reply(_));
         let (results, otherwise) = match response {
-            Response::Results(results) => (Rc::new(results), Status::Uncertain),
+            Response::Results(results) | Response::Reply(results) => (Rc::new(results), Status::Uncertain),
             Response::Lost { is_uncertain: false } => (Rc::default(), Status::Refused),
             Response::Lost { is_uncertain: true } | Response::Settled(_) => {
                 (Rc::default(), Status::Uncertain)
@@ -123,7 +149,10 @@ impl Sender {
         };
         let mut rest = &results[..];
         for &id in requests {
-            let (status, bytes) = next_result(&mut rest).unwrap_or((otherwise, &[]));
+            let (status, bytes) = match std::mem::take(&mut is_bare) {
+                true => (Status::Answered, std::mem::take(&mut rest)),
+                false => next_result(&mut rest).unwrap_or((otherwise, &[])),
+            };
             let (slot, queued, end) =
                 (self.entry(id).slot(), self.entry(id).traits.queued, results.len() - rest.len());
             self.is_draining |= status != Status::Answered;

@@ -10,9 +10,11 @@
 //!
 //! These protocols carry refusals as text, and no reports.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
-use std::future::ready;
+use std::future::{poll_fn, ready};
 use std::rc::Rc;
+use std::task::Poll;
 
 use carousel_protocol::command_table::CommandId;
 use carousel_protocol::resp::Version;
@@ -34,7 +36,7 @@ use super::Lost;
 use super::blocking::{await_offer, execute_blocking};
 use super::link::Link;
 use super::message::{Call, Command, Relayed, Response, Stepped};
-use super::receive::Inbound;
+use super::receive::{Inbound, OpenBatches};
 use super::serve::{Origin, execute_steps, one_reply, unconfirmed};
 use crate::execute::exec::aborted_because;
 use crate::execute::observe::{Observer, seen};
@@ -276,11 +278,13 @@ async fn execute_batch(handle: &Rc<ShardHandle>, requests: Blob, stamp: Stamp) -
         sources: BTreeMap::new(),
         wanted: Wanted { is_monitored: false, long_ns: u64::MAX },
     };
-    let mut serving = Inbound::new(handle.id, stamp.is_fenced).serve(handle, relayed);
-    match std::future::poll_fn(|context| serving.poll(handle, context)).await {
-        Response::Results(results, _) => results,
-        _ => unreachable!("a batch has results"),
-    }
+    let (mut batches, response) = (OpenBatches::default(), Cell::new(None));
+    batches.serve(handle, &Inbound::new(handle.id, stamp.is_fenced), 0, relayed);
+    poll_fn(|context| {
+        batches.respond(handle, context, |_, results, _| response.set(Some(results.into())));
+        response.take().map_or(Poll::Pending, Poll::Ready)
+    })
+    .await
 }
 
 async fn execute_run(handle: &Rc<ShardHandle>, run: Run, mut stamp: Stamp) -> Delivery {

@@ -392,11 +392,11 @@ pub(super) async fn accept(proxy: Rc<Proxy>, hello: ShardLinkHello, socket: Sock
         }
         Some(())
     };
-    supervise(handle, (hello.from, protection), stream, async |reader, writer| {
+    Box::pin(supervise(handle, (hello.from, protection), stream, async |reader, writer| {
         let (read, write) =
             (when_woken(read_frames(reader, handle, take)), out.write_to(writer, handle, || ()));
         either(either(read, either(respond, write)), when_woken(inbound.until_fenced())).await;
-    })
+    }))
     .await;
     is_fenced.set();
     awaits.take();

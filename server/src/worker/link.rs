@@ -285,7 +285,7 @@ impl ShardGuard<'_> {
 
     /// Queues the frames that the shard has for its replicas.
     pub(super) fn send_to_replicas(&mut self) {
-        let (Self { id, handle, .. }, mut lagging_bytes) = (*self, None);
+        let (id, handle, mut lagging_bytes) = (self.id, self.handle, None);
         let ShardState { core, links, .. } = &mut **self;
         core.peers().send_with(|peer, bytes| {
             let len = bytes.len();

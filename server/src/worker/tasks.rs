@@ -201,5 +201,9 @@ impl ShardHandle {
 
 /// Runs two futures until one of them ends.
 pub(crate) async fn either(a: impl Future<Output = ()>, b: impl Future<Output = ()>) {
-    futures::future::select(std::pin::pin!(a), std::pin::pin!(b)).await;
+    let (mut a, mut b) = (std::pin::pin!(a), std::pin::pin!(b));
+    std::future::poll_fn(|context| {
+        if a.as_mut().poll(context).is_ready() { Poll::Ready(()) } else { b.as_mut().poll(context) }
+    })
+    .await;
 }

@@ -532,6 +532,9 @@ fn replication(text: &mut Text, facts: &Facts<'_>) {
     if !map.joined() {
         return;
     }
+    for number in facts.node.led_databases() {
+        text.line(&format!("carousel_primary_of_db{number}"), 1);
+    }
     text.line("replica_nodes", lags.len());
     text.line("replica_lag_records", lags.values().map(|lag| lag.records).sum::<u64>());
     text.line("replica_lag_ms", lags.values().map(|lag| lag.ms).max().unwrap_or(0));

@@ -173,10 +173,11 @@ impl Connection {
         let Some(interest) = &mut io.interest else { return Ok(()) };
         let mut mux = self.mux.lock();
         self.is_due.store(false, Ordering::Relaxed);
-        if let Some(out) = io.socket.buffer() {
-            mux.transmit(out);
-            traffic.out_bytes += out.len() as u64;
-            traffic.sends_to_replicas += u64::from(!out.is_empty() && self.origin.side == Side::Dialler);
+        if let Some([out, rest]) = io.socket.buffers() {
+            mux.transmit(out, rest);
+            let bytes = out.len() + rest.len();
+            traffic.out_bytes += bytes as u64;
+            traffic.sends_to_replicas += u64::from(bytes > 0 && self.origin.side == Side::Dialler);
         }
         let (has_more, wants_input) = (mux.has_output(), mux.wants_input());
         drop(mux);

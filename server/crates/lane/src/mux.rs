@@ -16,6 +16,8 @@ const WINDOW_BYTES: usize = 4 << 20;
 const TURN_BYTES: usize = 64 << 10;
 /// [`Mux::transmit`] stops once it has this much.
 const TRANSMIT_BYTES: usize = 256 << 10;
+/// Copying less than this costs less than a send from two buffers.
+const MOVED_BYTES_MIN: usize = 8 << 10;
 /// An empty buffer of up to this size is used again, until the next [`Mux::tidy`].
 const BUFFER_BYTES_KEPT: usize = 256 << 10;
 /// Far more than two lanes need, even while their shards are too busy to drop the closed ones.
@@ -286,8 +288,8 @@ impl Mux {
         !self.control.is_empty() || !self.turns.is_empty()
     }
 
-    /// Appends the next bytes for the socket.
-    pub(crate) fn transmit(&mut self, out: &mut Vec<u8>) {
+    /// Appends the next bytes for the socket to `out`. A long buffer that comes last is not copied, but exchanged for the empty `rest`.
+    pub(crate) fn transmit(&mut self, out: &mut Vec<u8>, rest: &mut Vec<u8>) {
         if !self.control.is_empty() {
             out.append(&mut self.control);
         }
@@ -298,15 +300,24 @@ impl Mux {
             if end.sending.bytes.is_empty() {
                 std::mem::swap(&mut end.sending, &mut end.queued);
             }
-            let bytes = (end.sending.bytes.len() - end.offset).min(end.credit).min(TURN_BYTES);
+            let left = end.sending.bytes.len() - end.offset;
+            let is_moved = (MOVED_BYTES_MIN..=end.credit.min(TRANSMIT_BYTES)).contains(&left)
+                && end.offset == 0
+                && end.queued.bytes.is_empty()
+                && self.turns.is_empty();
+            let bytes = if is_moved { left } else { left.min(end.credit).min(TURN_BYTES) };
             if self.framing == Framing::Shared {
                 Frame::Data(bytes as u32).encode(link, out);
             }
-            out.extend_from_slice(&end.sending.bytes[end.offset..][..bytes]);
+            if is_moved {
+                std::mem::swap(&mut end.sending.bytes, rest);
+            } else {
+                out.extend_from_slice(&end.sending.bytes[end.offset..][..bytes]);
+            }
             end.offset += bytes;
             end.sent += bytes as u64;
             end.credit -= bytes;
-            if end.offset == end.sending.bytes.len() {
+            if bytes == left {
                 reuse(&mut end.sending.bytes);
                 (end.sending.longest, end.offset) = (0, 0);
             }

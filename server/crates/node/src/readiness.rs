@@ -68,6 +68,15 @@ impl NodeView {
         self.reasons().find(|reason| reason.sends_clients_away())
     }
 
+    /// The unsharded databases whose clients should prefer this node, because it is their primary.
+    pub fn led_databases(&self) -> Vec<u16> {
+        let map = self.map();
+        let is_led =
+            |home| map.state.slots.run_of(home).is_some_and(|run| run.primary() == map.me && !run.recovering);
+        let homes = map.state.databases.homes.iter().filter(|(_, home)| is_led(**home));
+        if self.unfit().is_none() { homes.map(|(number, _)| *number).collect() } else { Vec::new() }
+    }
+
     /// Why the node is not ready.
     pub fn unready(&self) -> Option<Unfit> {
         self.reasons().find(|reason| *reason != Unfit::CutOff)

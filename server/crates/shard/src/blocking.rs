@@ -431,12 +431,6 @@ impl Blocked {
         filled
     }
 
-    /// Whether [`Self::take_served`] has any.
-    #[inline]
-    pub fn has_served(&self) -> bool {
-        !self.served.is_empty()
-    }
-
     /// Those whose waiting has ended.
     pub fn take_served(&mut self) -> Vec<Served> {
         std::mem::take(&mut self.served)
@@ -447,7 +441,9 @@ impl Blocked {
         std::mem::replace(&mut self.is_serving, is_serving)
     }
 
-    pub(crate) fn has_served(&self) -> bool {
+    /// Whether [`Self::take_served`] has any.
+    #[inline]
+    pub fn has_served(&self) -> bool {
         !self.served.is_empty()
     }
 

@@ -1,13 +1,13 @@
 //! A connection that belongs to no event loop, with or without TLS. Its calls never wait.
 
-use std::io;
+use std::io::{self, IoSlice};
 use std::net::TcpStream;
 use std::sync::Arc;
 
 use carousel_tls_core::Session;
 use rustix::buffer::spare_capacity;
 use rustix::io::Errno;
-use rustix::net::{RecvFlags, SendFlags};
+use rustix::net::{RecvFlags, SendAncillaryBuffer, SendFlags};
 
 use crate::shard_stream::{Socket, decrypt};
 
@@ -25,7 +25,9 @@ pub struct PolledSocket {
     session: Option<Box<Session>>,
     /// Plain text for the socket, or for the session.
     out: Vec<u8>,
-    /// So much of `out`, or of the session's records, has been sent.
+    /// More of it, which follows `out`.
+    rest: Vec<u8>,
+    /// So much of those, or of the session's records, has been sent.
     sent: usize,
 }
 
@@ -41,7 +43,7 @@ pub enum Received {
 impl PolledSocket {
     pub fn new(Socket { tcp, session }: Socket) -> io::Result<Self> {
         tcp.set_nonblocking(true)?;
-        Ok(Self { tcp: Arc::new(tcp), session, out: Vec::new(), sent: 0 })
+        Ok(Self { tcp: Arc::new(tcp), session, out: Vec::new(), rest: Vec::new(), sent: 0 })
     }
 
     pub fn tcp(&self) -> &Arc<TcpStream> {
@@ -67,35 +69,50 @@ impl PolledSocket {
         }
     }
 
-    /// The empty buffer for the next [`Self::send`]. `None` until the earlier bytes are sent.
-    pub fn buffer(&mut self) -> Option<&mut Vec<u8>> {
-        let is_sent =
-            self.out.is_empty() && self.session.as_mut().is_none_or(|session| session.records().is_empty());
-        is_sent.then_some(&mut self.out)
+    /// The empty buffers for the next [`Self::send`], in their order. `None` until the earlier bytes are sent.
+    #[inline]
+    pub fn buffers(&mut self) -> Option<[&mut Vec<u8>; 2]> {
+        let is_sent = self.out.is_empty()
+            && self.rest.is_empty()
+            && self.session.as_mut().is_none_or(|session| session.records().is_empty());
+        is_sent.then_some([&mut self.out, &mut self.rest])
     }
 
     /// Returns whether the socket has taken everything.
     pub fn send(&mut self) -> io::Result<bool> {
-        if let Some(session) = self.session.as_mut().filter(|_| !self.out.is_empty()) {
-            session.write(&self.out)?;
-            self.out.clear();
+        let Self { tcp, session, out, rest, sent } = self;
+        if let Some(session) = session {
+            for text in [&mut *out, &mut *rest].into_iter().filter(|text| !text.is_empty()) {
+                session.write(text)?;
+                text.clear();
+            }
         }
-        let bytes = self.session.as_mut().map_or(&mut self.out, |session| session.records());
-        while self.sent < bytes.len() {
-            match rustix::net::send(&self.tcp, &bytes[self.sent..], SEND_FLAGS) {
-                Ok(sent) => self.sent += sent,
+        let first = session.as_mut().map_or(out, |session| session.records());
+        while *sent < first.len() + rest.len() {
+            let result = match first.get(*sent..) {
+                Some(first) if rest.is_empty() => rustix::net::send(&*tcp, first, SEND_FLAGS),
+                Some(first) => {
+                    let both = [IoSlice::new(first), IoSlice::new(rest)];
+                    rustix::net::sendmsg(&*tcp, &both, &mut SendAncillaryBuffer::default(), SEND_FLAGS)
+                }
+                None => rustix::net::send(&*tcp, &rest[*sent - first.len()..], SEND_FLAGS),
+            };
+            match result {
+                Ok(bytes) => *sent += bytes,
                 Err(Errno::AGAIN) => return Ok(false),
                 Err(error) => return Err(error.into()),
             }
         }
-        bytes.clear();
-        self.sent = 0;
+        first.clear();
+        rest.clear();
+        *sent = 0;
         Ok(true)
     }
 
     /// Frees the memory that a long send has left.
     pub fn shrink(&mut self) {
         self.out.shrink_to(RECORD_BYTES);
+        self.rest.shrink_to_fit();
         self.session.iter_mut().for_each(|session| session.records().shrink_to(RECORD_BYTES));
     }
 }

@@ -173,6 +173,7 @@ pub const fn record_bytes(payload_bytes: usize) -> usize {
 /// Where the record would be longer than [`RECORD_BYTES_MAX`]: requests are bounded far below it.
 #[inline]
 pub fn append_record(out: &mut Vec<u8>, header: &RecordHeader, payload: &[u8]) {
+    out.reserve(RECORD_HEADER_BYTES + payload.len());
     append_record_with(out, header, |out| out.extend_from_slice(payload));
 }
 

@@ -29,7 +29,7 @@ mod pick;
 pub(crate) mod scan;
 mod set;
 pub(crate) mod sort;
-mod sorted_set;
+pub(crate) mod sorted_set;
 pub(crate) mod stream;
 mod string;
 #[cfg(test)]

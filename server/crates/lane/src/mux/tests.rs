@@ -9,10 +9,15 @@ fn pair(links: u16) -> ([Mux; 2], Vec<LinkNumber>) {
     (ends, links)
 }
 
+fn transmit(end: &mut Mux) -> Vec<u8> {
+    let (mut out, mut rest) = (Vec::new(), Vec::new());
+    end.transmit(&mut out, &mut rest);
+    [out, rest].concat()
+}
+
 /// Carries one transmission.
 fn carry(ends: &mut [Mux; 2], from: usize) {
-    let mut bytes = Vec::new();
-    ends[from].transmit(&mut bytes);
+    let bytes = transmit(&mut ends[from]);
     ends[1 - from].receive(&bytes, &mut drop).unwrap();
 }
 
@@ -79,7 +84,7 @@ fn a_single_link_has_no_frames_and_stops_reading_when_it_is_full() {
     assert!(!end.wants_input());
     assert!(take(&mut end, link).bytes.len() == WINDOW_BYTES && end.wants_input());
     end.send(link, &mut b"ack".into());
-    end.transmit(&mut out);
+    end.transmit(&mut out, &mut Vec::new());
     assert_eq!(out, b"ack");
 }
 
@@ -107,9 +112,7 @@ fn a_link_delivers_everything_in_order_or_a_prefix_and_its_end() {
                     end.send(links[at], &mut bytes.into());
                 }
                 200..500 => {
-                    let mut bytes = Vec::new();
-                    end.transmit(&mut bytes);
-                    wires[side].extend(bytes);
+                    wires[side].extend(transmit(end));
                 }
                 500..800 => {
                     let wire = &mut wires[1 - side];

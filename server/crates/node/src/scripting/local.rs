@@ -15,6 +15,8 @@ pub struct LocalScripts {
     scripts: RapidHashMap<Sha, Rc<Script>>,
     /// The scripts of `EVAL`, by a hash of their source that is far cheaper than SHA-1.
     evaluated: RapidHashMap<u64, Rc<Script>>,
+    /// The last script of an `EVALSHA`, with the digest as it was sent. A request looks its script up several times.
+    last: Option<([u8; 40], Rc<Script>)>,
     scripts_generation: u64,
     /// By lower-case name.
     functions: RapidHashMap<Vec<u8>, Rc<Function>>,
@@ -28,9 +30,16 @@ const NAME_BYTES_KEPT: usize = 256;
 impl LocalScripts {
     /// The script of an `EVALSHA`.
     pub fn by_sha(&mut self, shared: &Scripts, hex: &[u8]) -> Option<Rc<Script>> {
-        let sha = Sha::parse(hex)?;
+        let hex: [u8; 40] = hex.try_into().ok()?;
         self.forget_evicted(shared);
-        self.scripts.get(&sha).cloned().or_else(|| Some(self.remember(shared.cache.get(&sha)?)))
+        if let Some((_, script)) = self.last.as_ref().filter(|(last, _)| *last == hex) {
+            return Some(script.clone());
+        }
+        let sha = Sha::parse(&hex)?;
+        let script =
+            self.scripts.get(&sha).cloned().or_else(|| Some(self.remember(shared.cache.get(&sha)?)))?;
+        self.last = Some((hex, script.clone()));
+        Some(script)
     }
 
     /// The script of an `EVAL`. A new one is checked and added to the node's cache.
@@ -66,7 +75,7 @@ impl LocalScripts {
     fn forget_evicted(&mut self, shared: &Scripts) {
         let generation = shared.cache.generation();
         if std::mem::replace(&mut self.scripts_generation, generation) != generation {
-            (self.scripts, self.evaluated) = Default::default();
+            (self.scripts, self.evaluated, self.last) = Default::default();
         }
     }
 

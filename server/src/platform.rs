@@ -11,9 +11,9 @@ mod system {
     use rustix::process::Rlimit;
 
     /// jemalloc's options. A background thread returns freed memory to the system within a second. Large blocks start on a page,
-    /// which saves one.
+    /// which saves one. A thread trims its cache after 1 MiB of allocations, not after each large value.
     pub const MALLOC_CONF: &[u8] =
-        b"background_thread:true,dirty_decay_ms:1000,muzzy_decay_ms:0,narenas:4,cache_oblivious:false\0";
+        b"background_thread:true,dirty_decay_ms:1000,muzzy_decay_ms:0,narenas:4,cache_oblivious:false,tcache_gc_incr_bytes:1048576\0";
 
     /// Turns transparent huge pages off for this process. Errors: the kernel refuses.
     pub fn disable_huge_pages() -> io::Result<()> {
@@ -40,7 +40,7 @@ mod system {
     use rustix::process::Rlimit;
 
     /// jemalloc's options. It has no background thread on macOS, and does not start if it is asked for one.
-    pub const MALLOC_CONF: &[u8] = b"dirty_decay_ms:1000,muzzy_decay_ms:0,narenas:4,cache_oblivious:false\0";
+    pub const MALLOC_CONF: &[u8] = b"dirty_decay_ms:1000,muzzy_decay_ms:0,narenas:4,cache_oblivious:false,tcache_gc_incr_bytes:1048576\0";
 
     /// Does nothing: only Linux has transparent huge pages.
     pub fn disable_huge_pages() -> io::Result<()> {

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use carousel_node::clients::Client;
 use carousel_protocol::command_table::{CommandId, CommandSpec};
-use carousel_runtime::{Writer as _, current};
+use carousel_runtime::{WakeFilter, Writer as _, current};
 use carousel_tls::ShardWriter;
 
 use super::outbox::Outbox;
@@ -23,13 +23,13 @@ const WAIT_GRACE: Duration = Duration::from_millis(250);
 #[inline]
 pub(super) fn unless_dismissed<T>(
     client: &Client,
+    filter: &mut WakeFilter,
     mut read: Pin<&mut impl Future<Output = T>>,
 ) -> impl Future<Output = Option<T>> {
-    poll_fn(
-        move |context| {
-            if client.is_dismissed() { Poll::Ready(None) } else { read.as_mut().poll(context).map(Some) }
-        },
-    )
+    poll_fn(move |context| match client.is_dismissed() {
+        true => Poll::Ready(None),
+        false => filter.poll(context, |context| read.as_mut().poll(context)).map(Some),
+    })
 }
 
 /// Completes when a dismissed client should stop waiting in this command. A blocked pop has taken nothing, so it stops at once.

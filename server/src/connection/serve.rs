@@ -18,7 +18,7 @@ use carousel_protocol::Database;
 use carousel_protocol::ShardId;
 use carousel_protocol::command_table::EntryId;
 use carousel_protocol::resp::{ARG_BYTES_MIN, Limits, ReplyWriter, RequestParser};
-use carousel_runtime::{Stream, Writer as _, current, turns};
+use carousel_runtime::{Stream, WakeFilter, Writer as _, current, turns};
 use carousel_wal::transactions::TransactionId;
 
 use super::batch::Batch;
@@ -102,6 +102,8 @@ pub fn serve(
 }
 
 async fn serve_requests(connection: &mut Connection, input: &mut Input) {
+    // Commits and responses wake the task too.
+    let mut filter = WakeFilter::default();
     // An `EXEC` under locks may have killed its own client. That client still gets the reply.
     while !connection.session.closing {
         if turns::lasted() > limits::TURN_LONG {
@@ -121,7 +123,8 @@ async fn serve_requests(connection: &mut Connection, input: &mut Input) {
             Pause::NeedInput(more) => {
                 let buffer = connection.input_with_space(more);
                 connection.session.client.set_input(buffer.len());
-                let read = unless_dismissed(&connection.session.client, pin!(input.read(buffer))).await;
+                let read =
+                    unless_dismissed(&connection.session.client, &mut filter, pin!(input.read(buffer))).await;
                 let Some((Ok(bytes @ 1..), buffer)) = read else { break };
                 connection.take_input(buffer, bytes);
                 connection.handle.stay_awake();
@@ -177,8 +180,7 @@ pub(super) struct Connection {
     /// Size of the next read. It grows for a client that fills the buffer, to save reads.
     read_size: usize,
     /// Taken out while a batch is run.
-    parser: Option<RequestParser>,
-    window: Window,
+    parsing: Option<Box<(RequestParser, Window)>>,
     pub(super) batch: Batch,
     pub(super) outbox: Rc<Outbox>,
     pub(super) observer: Observer,
@@ -224,8 +226,7 @@ impl Connection {
             input: Vec::new(),
             done: 0,
             read_size: limits::READ_BYTES_MIN,
-            parser: Some(parser),
-            window: Window::default(),
+            parsing: Some(Box::new((parser, Window::default()))),
             batch: Batch::default(),
 
             meter: Meter::default(),
@@ -244,6 +245,11 @@ impl Connection {
         }
     }
 
+    #[inline]
+    fn window(&mut self) -> &mut Window {
+        &mut self.parsing.as_mut().expect("put back after each batch").1
+    }
+
     /// The input buffer with space for `more` bytes, or for a part of them. A request that announces hundreds of
     /// megabytes gets memory only as it sends them.
     fn input_with_space(&mut self, more: usize) -> Vec<u8> {
@@ -258,7 +264,8 @@ impl Connection {
         }
         self.done = 0;
         if input.capacity() - input.len() < self.read_size {
-            let bytes_max = self.handle.settings().input_bytes_max.saturating_sub(self.window.begun_bytes());
+            let bytes_max =
+                self.handle.settings().input_bytes_max.saturating_sub(self.window().begun_bytes());
             let room = more.min(bytes_max.saturating_sub(input.len()));
             let room = room.clamp(self.read_size, limits::READ_BYTES_MAX.max(input.len()));
             grow(&mut input, room, bytes_max);
@@ -279,7 +286,7 @@ impl Connection {
     #[cold]
     fn grow_list(&mut self, bytes: usize) {
         let bytes_max = self.handle.settings().input_bytes_max.saturating_sub(self.input.len());
-        grow(self.window.begun(), bytes / ARG_BYTES_MIN + 1, bytes_max);
+        grow(self.window().begun(), bytes / ARG_BYTES_MIN + 1, bytes_max);
     }
 
     /// Takes the buffer back after a read of `bytes`.
@@ -290,7 +297,7 @@ impl Connection {
         self.handle.metrics.reads.add(1);
         self.handle.metrics.net_in_bytes.add(bytes as u64);
         // Bytes that were read early are not counted: they have their own check.
-        let list_bytes = self.window.begun_bytes();
+        let list_bytes = self.window().begun_bytes();
         if self.check_input(self.input.len() + list_bytes)
             && list_bytes > limits::CONNECTION_BUFFER_BYTES_KEPT
         {
@@ -323,12 +330,12 @@ impl Connection {
         self.input_since_ns.get_or_insert(now.mono_ns);
         // Taken out during the batch, so that requests can borrow from them.
         let input = std::mem::take(&mut self.input);
-        let (mut parser, mut window) =
-            (self.parser.take().expect("put back after each batch"), std::mem::take(&mut self.window));
+        let mut parsing = self.parsing.take().expect("put back after each batch");
+        let (parser, window) = &mut *parsing;
         self.outbox.begin(&mut self.batch);
         let (done, forwarded) = (self.done, forwarded_by_thread());
         let watched_ns = self.handle.watch_batch(&mut self.placement);
-        let pause = self.run_windows(now, &input, &mut parser, &mut window);
+        let pause = self.run_windows(now, &input, parser, window);
         self.handle.judge_batch(&mut self.placement, watched_ns, self.meter.longest_ns);
         if self.done != done {
             self.is_publisher = forwarded_by_thread() != forwarded;
@@ -336,10 +343,10 @@ impl Connection {
         window.end();
         if !matches!(pause, Pause::NeedInput(_)) {
             // The parser has read past the start of the next batch.
-            parser = RequestParser::new(parser_limits(&self.handle));
+            *parser = RequestParser::new(parser_limits(&self.handle));
         }
         parser.set_limits(parser_limits(&self.handle));
-        (self.input, self.parser, self.window) = (input, Some(parser), window);
+        (self.input, self.parsing) = (input, Some(parsing));
         match self.entry {
             Some(entry) => self.session.client.note(now, entry),
             // No known command has arrived yet, but the client is not idle.
@@ -374,9 +381,9 @@ impl Connection {
             if !self.handle.node.renames.is_empty() {
                 window.translate(&self.handle.node.renames, parser, input);
             }
-            if !self.session.is_proxy()
-                || self.database.home().is_some_and(|home| self.direct_shard(home).is_some())
-            {
+            // The one slot of an unsharded database is in the cache anyway.
+            let is_direct = |home| window.len() > 1 && self.direct_shard(home).is_some();
+            if !self.session.is_proxy() || self.database.home().is_some_and(is_direct) {
                 window.prefetch(input, &self.handle, self.database);
             }
             for n in 0..window.len() {

@@ -82,13 +82,20 @@ impl Window {
         alone: bool,
     ) -> WindowEnd {
         self.end();
-        self.args.resize_with(REQUESTS_MAX, Vec::new);
+        if self.args.is_empty() {
+            self.args.resize_with(REQUESTS_MAX, Vec::new);
+        }
         self.args.swap(0, std::mem::take(&mut self.begun));
         let mut at = start;
         let requests_max = if alone { 1 } else { REQUESTS_MAX };
         while self.requests.len() < requests_max {
             let n = self.requests.len();
             let rest = &input[at..];
+            if rest.is_empty() {
+                self.begun = n;
+                self.args[n].clear();
+                return WindowEnd::NeedInput(1);
+            }
             match parser.parse(rest, &mut self.args[n]) {
                 Ok(Parsed::Complete { consumed }) => {
                     // The words of an inline request may be in the parser's own memory: it must be the last parsed.
@@ -141,6 +148,7 @@ impl Window {
     }
 
     /// Discards the executed requests, and keeps the partly parsed one.
+    #[inline]
     pub(super) fn end(&mut self) {
         self.args[..self.requests.len()].iter_mut().for_each(reuse);
         self.requests.clear();
@@ -170,6 +178,7 @@ impl Window {
     }
 
     /// Request `n` and its arguments.
+    #[inline]
     pub(super) fn get<'a>(
         &'a self,
         parser: &'a RequestParser,

@@ -75,6 +75,29 @@ impl Sleeper {
     }
 }
 
+/// As `postcard::to_extend`, which makes a call for each single byte.
+struct Appending<'a>(&'a mut Vec<u8>);
+
+impl postcard::ser_flavors::Flavor for Appending<'_> {
+    type Output = ();
+
+    #[inline]
+    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
+        self.0.push(byte);
+        Ok(())
+    }
+
+    #[inline]
+    fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
+        self.0.extend(bytes.iter().copied());
+        Ok(())
+    }
+
+    fn finalize(self) -> postcard::Result<()> {
+        Ok(())
+    }
+}
+
 impl Outgoing {
     fn send(&self, number: u64, body: &impl Serialize) {
         self.push(number, body, 0);
@@ -88,7 +111,8 @@ impl Outgoing {
         let start = bytes.len();
         bytes.extend_from_slice(&[0; 4]);
         bytes.extend_from_slice(&number.to_le_bytes());
-        let mut bytes = postcard::to_extend(body, bytes).expect("numbers and bytes always encode");
+        postcard::serialize_with_flavor(body, Appending(&mut bytes))
+            .expect("numbers and bytes always encode");
         let len =
             u32::try_from(bytes.len() - start - HEADER_BYTES).expect("requests and replies are below 4 GiB");
         bytes[start..start + 4].copy_from_slice(&len.to_le_bytes());

@@ -161,18 +161,29 @@ impl Proxy {
         self.last_number.replace(self.last_number.get().wrapping_add(1))
     }
 
+    #[inline]
     pub(crate) fn routes(&self) -> Rc<Routes> {
-        let (handle, mut routes) = (&self.handle, self.routes.borrow_mut());
-        let version = handle.node.map.version();
-        routes.take_if(|(own, _)| *own != version);
-        let new = || match handle.node.map() {
+        let version = self.handle.node.map.version();
+        let known = self
+            .routes
+            .borrow()
+            .as_ref()
+            .filter(|(own, _)| *own == version)
+            .map(|(_, routes)| routes.clone());
+        known.unwrap_or_else(|| self.make_routes(version))
+    }
+
+    #[cold]
+    fn make_routes(&self, version: u64) -> Rc<Routes> {
+        let handle = &self.handle;
+        let routes = match handle.node.map() {
             // A removed node still has to complete the transactions that it has begun.
             map if map.joined() || map.has_left() => {
                 Routes::new(&map.state, (map.me, handle.id, handle.shard_count), &map.unreachable)
             }
             _ => Routes::alone(handle.shard_count),
         };
-        routes.get_or_insert_with(|| (version, Rc::new(new()))).1.clone()
+        self.routes.borrow_mut().insert((version, Rc::new(routes))).1.clone()
     }
 
     /// Completes within a tick after the routes have changed.

@@ -35,7 +35,7 @@ pub(super) struct Inbound {
     shard: ShardId,
     pub(super) is_fenced: DirtyFlag,
     /// By origin: what the client's last batch passes on, and whether that came since the last sweep.
-    clients: RefCell<HashMap<u64, (Previous, bool)>>,
+    clients: RefCell<HashMap<u64, (Option<Previous>, bool)>>,
 }
 
 /// The receiver of a client's previous batch.
@@ -73,9 +73,9 @@ impl Inbound {
         observer: Observer,
     ) -> Started {
         let (origin, shard, arrived) = (batch.first.origin, self.shard, handle.now());
-        let previous = self.clients.borrow_mut().remove(&origin);
+        let previous = self.clients.borrow_mut().get_mut(&origin).and_then(|(previous, _)| previous.take());
         let previous =
-            previous.filter(|(previous, _)| batch.follows() || matches!(previous, Previous::Finished(_)));
+            previous.filter(|previous| batch.follows() || matches!(previous, Previous::Finished(_)));
         let begin = move |previous: Option<Box<Receiver>>, is_fenced: &DirtyFlag| {
             let receiver = match previous {
                 Some(mut receiver) => {
@@ -92,8 +92,8 @@ impl Inbound {
             )
         };
         let previous = match previous {
-            Some((Previous::Finished(receiver), _)) => Some(receiver),
-            Some((Previous::Running(previous), _)) => {
+            Some(Previous::Finished(receiver)) => Some(receiver),
+            Some(Previous::Running(previous)) => {
                 let (there, is_fenced) = (handle.clone(), self.is_fenced.clone());
                 let queued = async move {
                     let mut run = begin(previous.await.ok(), &is_fenced);
@@ -139,7 +139,7 @@ impl Inbound {
                 (Previous::Running(receiver), Either::Right(results))
             }
         };
-        self.clients.borrow_mut().insert(origin, (previous, true));
+        self.clients.borrow_mut().insert(origin, (Some(previous), true));
         started
     }
 }

@@ -3,7 +3,6 @@
 //! Any thread that has the shard's mutex passes bytes between the links and the state machine. A link begins and ends on the shard's own
 //! thread, because that visits every slot.
 
-use std::collections::BTreeMap;
 use std::os::fd::AsFd as _;
 use std::rc::Rc;
 use std::time::Duration;
@@ -17,6 +16,7 @@ use carousel_protocol::{NodeId, ShardId};
 use carousel_runtime::current;
 use carousel_shard::Shard;
 use carousel_shard::slot::{LinkId, PeerIndex};
+use litemap::LiteMap;
 
 use super::peer::{Patience, Protection, REVIEW_PAUSE, is_forbidden, is_from_member, is_gone};
 use super::states::ShardState;
@@ -46,7 +46,7 @@ pub(super) enum Remote {
 /// The links of one shard.
 #[derive(Default)]
 pub(super) struct Links {
-    ends: BTreeMap<Remote, End>,
+    ends: LiteMap<Remote, End>,
     accepted: u64,
     /// For the next input of a link.
     spare: Vec<u8>,
@@ -107,7 +107,7 @@ impl Links {
     }
 
     fn to_primaries(&self) -> impl Iterator<Item = &Link> {
-        self.ends.range(Remote::Primary(LinkId(0))..).map(|(_, end)| &end.link)
+        self.ends.iter().filter(|(remote, _)| matches!(remote, Remote::Primary(_))).map(|(_, end)| &end.link)
     }
 }
 
@@ -349,7 +349,7 @@ impl ShardGuard<'_> {
         // After an upgrade, the links move to shared connections one by one, so that writes keep their quorum.
         let mut may_move_one = self.framing() == Framing::Shared;
         let allowed: Vec<_> = self.links.ends.values().map(|end| self.allows(&end.link)).collect();
-        for (end, is_allowed) in self.links.ends.values_mut().zip(allowed) {
+        for ((_, end), is_allowed) in self.links.ends.iter_mut().zip(allowed) {
             let connection = end.link.connection();
             let origin @ &Origin { side, framing, .. } = connection.origin();
             end.patience.review(handle, origin.peer(), connection.as_fd());

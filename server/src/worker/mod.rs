@@ -220,9 +220,9 @@ impl ShardHandle {
     /// of the wall clock shows within one tick.
     #[inline]
     pub fn now(&self) -> Now {
-        let now = clock::now();
-        turns::work_at(now);
-        self.wall_clock.get().at(now.as_nanos() as u64)
+        let now_ns = clock::now_ns();
+        turns::work_at(now_ns);
+        self.wall_clock.get().at(now_ns)
     }
 
     /// Whether the node is loading its data. Commands that need the data are refused meanwhile.

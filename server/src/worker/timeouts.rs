@@ -70,7 +70,7 @@ impl ShardHandle {
     /// The last reading of the clock in this iteration. A write would otherwise read it a dozen times.
     #[inline]
     pub(crate) fn recent_ns(&self) -> u64 {
-        turns::last_look().map_or_else(|| self.now().mono_ns, |time| time.as_nanos() as u64)
+        turns::last_look_ns().unwrap_or_else(|| self.now().mono_ns)
     }
 
     /// The part of a wait that does not count for its timeout.

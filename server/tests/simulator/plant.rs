@@ -121,7 +121,11 @@ impl Plant {
                 | Bug::WatchPastModeChange
                 | Bug::RedirectedFlush
                 | Bug::CheckpointUnsynced
-                | Bug::LongLease,
+                | Bug::LongLease
+                | Bug::UncommittedRead
+                | Bug::ReadPastRemoval
+                | Bug::PopWithoutCommit
+                | Bug::DirectWriteRepeated,
             ) => unreachable!("it is planted in real nodes"),
             Self::Core(
                 Bug::RenameMissesPiece

@@ -4,9 +4,10 @@
 //! not taken. So the connection can always be read, and a shard that takes nothing stops only its own link. Links with much to send
 //! take turns.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use carousel_protocol::ShardId;
+use litemap::LiteMap;
 
 use crate::frame::{Frame, HEADER_BYTES, LinkNumber};
 
@@ -164,7 +165,7 @@ pub(crate) struct Mux {
     framing: Framing,
     side: Side,
     /// A link is here until [`Self::remove`].
-    links: BTreeMap<LinkNumber, End>,
+    links: LiteMap<LinkNumber, End>,
     last_opened: LinkNumber,
     /// Encoded frames other than `Data`. They leave first.
     control: Vec<u8>,
@@ -258,7 +259,7 @@ impl Mux {
 
     /// Frees the empty buffers.
     pub(crate) fn tidy(&mut self) {
-        for End { queued, sending, input, .. } in self.links.values_mut() {
+        for (_, End { queued, sending, input, .. }) in &mut self.links {
             let buffers = [&mut queued.bytes, &mut sending.bytes, input];
             buffers.into_iter().filter(|buffer| buffer.is_empty()).for_each(Vec::shrink_to_fit);
         }
@@ -272,7 +273,7 @@ impl Mux {
     /// Notes the end of the connection.
     pub(crate) fn end(&mut self, notify: &mut impl FnMut(Notice)) {
         self.has_ended = true;
-        for end in self.links.values_mut() {
+        for (_, end) in &mut self.links {
             end.close();
             notify(Notice::Input(end.shard));
         }

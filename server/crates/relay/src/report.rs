@@ -120,17 +120,16 @@ impl Serialize for Named {
 
 impl<'de> Deserialize<'de> for Named {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let name = <&str>::deserialize(deserializer)?;
-        let (command, subcommand) = name.split_once('|').unwrap_or((name, ""));
-        let spec = lookup(command.as_bytes()).ok_or_else(|| D::Error::custom("unknown command"))?;
+        // Text and bytes have the same encoding.
+        let name = <&[u8]>::deserialize(deserializer)?;
+        let (command, subcommand) =
+            name.split_at(name.iter().position(|byte| *byte == b'|').unwrap_or(name.len()));
+        let spec = lookup(command).ok_or_else(|| D::Error::custom("unknown command"))?;
         Ok(Self(match subcommand {
-            "" => spec.id.into(),
-            _ => OwnedCommand::new(
-                spec,
-                carousel_protocol::Database::MAIN,
-                &[command.as_bytes(), subcommand.as_bytes()],
-            )
-            .entry(),
+            [] => spec.id.into(),
+            [_, subcommand @ ..] => {
+                OwnedCommand::new(spec, carousel_protocol::Database::MAIN, &[command, subcommand]).entry()
+            }
         }))
     }
 }

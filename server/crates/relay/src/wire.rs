@@ -90,17 +90,16 @@ pub fn encode(out: &mut Vec<u8>, request: Request<'_>, write_quorum: Option<u8>,
     let flag = |is_set: bool, bit: u8| if is_set { bit } else { 0 };
     let marks = options.map(|options| options.client).filter(|marks| *marks != ClientMarks::default());
     out.reserve(16 + 4 * argv.len() + argv.parts().0.len());
-    out.extend_from_slice(&database.home().unwrap_or(slot).get().to_le_bytes());
-    out.extend_from_slice(&database.get().to_le_bytes());
-    out.push(
-        flag(version == Version::Resp3, RESP3)
-            | flag(counts_as_use, COUNTS_AS_USE)
-            | flag(database.home().is_some(), UNSHARDED)
-            | flag(database.mixed().is_some(), MIXED)
-            | flag(options.is_some(), HAS_OPTIONS)
-            | flag(marks.is_some(), HAS_MARKS)
-            | flag(write_quorum.is_some(), HAS_WRITE_QUORUM),
-    );
+    let ([s0, s1], [d0, d1]) =
+        (database.home().unwrap_or(slot).get().to_le_bytes(), database.get().to_le_bytes());
+    let flags = flag(version == Version::Resp3, RESP3)
+        | flag(counts_as_use, COUNTS_AS_USE)
+        | flag(database.home().is_some(), UNSHARDED)
+        | flag(database.mixed().is_some(), MIXED)
+        | flag(options.is_some(), HAS_OPTIONS)
+        | flag(marks.is_some(), HAS_MARKS)
+        | flag(write_quorum.is_some(), HAS_WRITE_QUORUM);
+    out.extend_from_slice(&[s0, s1, d0, d1, flags]);
     if let Some(copies) = write_quorum {
         out.push(copies);
     }

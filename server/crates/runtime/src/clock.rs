@@ -12,14 +12,14 @@ use crate::platform::{self, thread_clock};
 /// The time since the machine was started.
 #[inline]
 pub fn now() -> Duration {
-    let time = clock_gettime(platform::CLOCK_SINCE_BOOT);
-    Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
+    Duration::from_nanos(now_ns())
 }
 
 /// [`now`] in nanoseconds.
 #[inline]
 pub fn now_ns() -> u64 {
-    now().as_nanos() as u64
+    let time = clock_gettime(platform::CLOCK_SINCE_BOOT);
+    time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64
 }
 
 /// The processor time of one thread. Any thread may read it.

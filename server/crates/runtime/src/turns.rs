@@ -18,48 +18,49 @@ enum Turn {
     /// No work since the last look for I/O.
     Over,
     /// There was work, from then on.
-    Since(Duration),
+    Since(u64),
 }
 
 /// How often the thread's processor time is read, at most: that is a system call.
-const READ_PROCESSOR_TIME_EVERY: Duration = Duration::from_micros(500);
+const READ_PROCESSOR_TIME_EVERY_NS: u64 = 500_000;
 
+// All times are nanoseconds.
 thread_local! {
     static TURN: Cell<Turn> = const { Cell::new(Turn::Unmeasured) };
     /// The last look at the clock.
-    static LOOKED: Cell<Option<Duration>> = const { Cell::new(None) };
-    static LONGEST: Cell<Duration> = const { Cell::new(Duration::ZERO) };
+    static LOOKED: Cell<u64> = const { Cell::new(0) };
+    static LONGEST: Cell<u64> = const { Cell::new(0) };
     /// The most processor time that a turn took.
-    static BUSIEST: Cell<Duration> = const { Cell::new(Duration::ZERO) };
+    static BUSIEST: Cell<u64> = const { Cell::new(0) };
     /// When this thread's processor time was read last, and what it was.
-    static PROCESSOR_TIME: Cell<Option<(Duration, Duration)>> = const { Cell::new(None) };
+    static PROCESSOR_TIME: Cell<(u64, u64)> = const { Cell::new((0, 0)) };
     static AT_END: RefCell<Option<Box<dyn Fn()>>> = const { RefCell::new(None) };
     /// How many there were, and how long they took together.
-    static ALL: Cell<(u64, Duration)> = const { Cell::new((0, Duration::ZERO)) };
+    static ALL: Cell<(u64, u64)> = const { Cell::new((0, 0)) };
 }
 
-/// Work begins, or goes on, at `now`, the time since the machine was started.
+/// Work begins, or goes on, at this time of [`clock::now_ns`].
 #[inline]
-pub fn work_at(now: Duration) {
+pub fn work_at(now_ns: u64) {
     if let Turn::Over = TURN.get() {
-        TURN.set(Turn::Since(now));
+        TURN.set(Turn::Since(now_ns));
     }
-    LOOKED.set(Some(now));
+    LOOKED.set(now_ns);
 }
 
 /// How long this turn had lasted when work last looked at the clock: who has much to do may leave it for the next.
 #[inline]
 pub fn lasted() -> Duration {
-    match (TURN.get(), LOOKED.get()) {
-        (Turn::Since(began), Some(looked)) => looked.saturating_sub(began),
-        _ => Duration::ZERO,
+    match TURN.get() {
+        Turn::Since(began_ns) => Duration::from_nanos(LOOKED.get().saturating_sub(began_ns)),
+        Turn::Unmeasured | Turn::Over => Duration::ZERO,
     }
 }
 
 /// When work last looked at the clock, if that was in this turn.
 #[inline]
-pub fn last_look() -> Option<Duration> {
-    LOOKED.get().filter(|_| matches!(TURN.get(), Turn::Since(_)))
+pub fn last_look_ns() -> Option<u64> {
+    matches!(TURN.get(), Turn::Since(_)).then(|| LOOKED.get())
 }
 
 /// Sets what this thread does at the end of each turn, and before the runtime sends queued writes.
@@ -82,52 +83,51 @@ pub(super) fn pause() {
 #[inline]
 pub(super) fn ended() {
     pause();
-    if let Turn::Since(began) = TURN.get() {
+    if let Turn::Since(began_ns) = TURN.get() {
         TURN.set(Turn::Over);
-        let now = clock::now();
-        let took = now.saturating_sub(began);
-        let (count, sum) = ALL.get();
-        ALL.set((count + 1, sum + took));
-        if took > LONGEST.get() {
-            LONGEST.set(took);
-        }
-        charge(now, took);
+        let now_ns = clock::now_ns();
+        let took_ns = now_ns.saturating_sub(began_ns);
+        let (count, sum_ns) = ALL.get();
+        ALL.set((count + 1, sum_ns + took_ns));
+        LONGEST.set(LONGEST.get().max(took_ns));
+        charge(now_ns, took_ns);
     }
 }
 
-/// Charges a turn that ends `now` and `took` so long with the processor time since it was last read: that may be as much too much as is read
-/// at a time, and never too little.
+/// Charges a turn that ends now, and took so long, with the processor time since that was last read. That may be too much by as much as is read
+/// at a time, and is never too little.
 #[inline]
-fn charge(now: Duration, took: Duration) {
-    let read = PROCESSOR_TIME.get();
-    if read.is_some_and(|(at, _)| now.saturating_sub(at) < READ_PROCESSOR_TIME_EVERY) {
+fn charge(now_ns: u64, took_ns: u64) {
+    let (read_ns, before_ns) = PROCESSOR_TIME.get();
+    if now_ns.saturating_sub(read_ns) < READ_PROCESSOR_TIME_EVERY_NS {
         return;
     }
-    let used = Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default();
-    PROCESSOR_TIME.set(Some((now, used)));
-    let before = read.map_or(Duration::ZERO, |(_, used)| used);
-    BUSIEST.set(BUSIEST.get().max(took.min(used.saturating_sub(before))));
+    let used = clock_gettime(ClockId::ThreadCPUTime);
+    let used_ns = used.tv_sec as u64 * 1_000_000_000 + used.tv_nsec as u64;
+    PROCESSOR_TIME.set((now_ns, used_ns));
+    BUSIEST.set(BUSIEST.get().max(took_ns.min(used_ns.saturating_sub(before_ns))));
 }
 
 /// The longest turn of this thread since the last call.
 pub fn take_longest() -> Duration {
-    LONGEST.take()
+    Duration::from_nanos(LONGEST.take())
 }
 
 /// The most processor time that a turn of this thread took since the last call, or up to half a millisecond more. Where the longest turn took
 /// much longer, the thread was kept from its core, or waited for the disk.
 pub fn take_busiest() -> Duration {
-    BUSIEST.take()
+    Duration::from_nanos(BUSIEST.take())
 }
 
 /// As [`take_busiest`], without resetting it.
 pub fn busiest() -> Duration {
-    BUSIEST.get()
+    Duration::from_nanos(BUSIEST.get())
 }
 
 /// Number of turns of this thread so far, and the time that they took.
 pub fn all() -> (u64, Duration) {
-    ALL.get()
+    let (count, sum_ns) = ALL.get();
+    (count, Duration::from_nanos(sum_ns))
 }
 
 #[cfg(test)]
@@ -136,8 +136,7 @@ mod tests {
 
     #[test]
     fn the_longest_turn_is_told_once() {
-        let ago =
-            |ms| clock::now().checked_sub(Duration::from_millis(ms)).expect("the machine runs for longer");
+        let ago = |ms: u64| clock::now_ns().checked_sub(ms * 1_000_000).expect("the machine runs for longer");
         work_at(ago(900));
         ended();
         assert_eq!(take_longest(), Duration::ZERO, "not measured yet");
@@ -145,7 +144,7 @@ mod tests {
         for ms in [30, 700, 20] {
             work_at(ago(ms));
             assert_eq!(lasted(), Duration::ZERO, "it begins");
-            work_at(clock::now());
+            work_at(clock::now_ns());
             assert!(lasted() >= Duration::from_millis(ms));
             ended();
             assert_eq!(lasted(), Duration::ZERO, "it is over");
@@ -162,7 +161,7 @@ mod tests {
         measure();
         let turn = |ms, work: fn()| {
             let began = clock::now();
-            work_at(began);
+            work_at(began.as_nanos() as u64);
             while (clock::now() - began) < Duration::from_millis(ms) {
                 work();
             }

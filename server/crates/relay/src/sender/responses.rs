@@ -113,7 +113,8 @@ impl Sender {
             && let Some(at) = self.calls.iter().position(|call| call.target == target)
             && let Some(response) = self.calls[at].response.take()
         {
-            match (self.calls.remove(at).expect("just found").content, response) {
+            let call = if at == 0 { self.calls.pop_front() } else { self.calls.remove(at) };
+            match (call.expect("just found").content, response) {
                 (Content::Batch { first, requests, sent_ns }, response) => {
                     self.use_results(time, (first, sent_ns), &requests, response)
                 }

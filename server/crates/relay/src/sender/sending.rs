@@ -58,8 +58,9 @@ impl Sender {
         if is_summary_old && self.started.is_none() {
             self.start_all(time, routes, is_unwanted, (&mut batches, actions));
         }
-        actions
-            .extend(batches.into_iter().map(|(target, requests)| self.send(time, routes, target, requests)));
+        for (target, requests) in &mut batches {
+            actions.push(self.send(time, routes, *target, std::mem::take(requests)));
+        }
         self.pause(time)
     }
 
@@ -76,6 +77,7 @@ impl Sender {
     }
 
     /// Begins a pause if one is due, and returns what is left of it.
+    #[inline]
     fn pause(&mut self, time: Time) -> Option<u64> {
         if std::mem::take(&mut self.is_pause_due) {
             self.paused_until_ns = time.mono_ns + self.pause_ns;
@@ -211,7 +213,7 @@ impl Sender {
                     Err(why) => return self.refuse(id, time, || not_served(slot, why)),
                 };
                 let at = batches.iter().position(|(own, _)| *own == target).unwrap_or_else(|| {
-                    batches.push((target, RequestIds::with_capacity(self.entries.len().min(16))));
+                    batches.push((target, RequestIds::new()));
                     batches.len() - 1
                 });
                 batches[at].1.push(id);

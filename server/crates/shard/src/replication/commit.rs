@@ -7,7 +7,7 @@ use carousel_protocol::{NodeId, Seq, SlotId};
 use super::Primary;
 use super::confirm::is_confirmed;
 use crate::limits::REPLICAS_MAX;
-use crate::slot::{FollowerState, Lead, Replication, Serve, Slot};
+use crate::slot::{Change, FollowerState, Lead, Replication, Serve, Slot};
 use crate::turn::Turn;
 use crate::{CommitWait, CommitWaitState, ShardConfig, Slots};
 
@@ -138,6 +138,14 @@ impl Slots {
 fn may_commit(config: &ShardConfig, slot: &Slot, seq: Seq) -> bool {
     let enough_others = |lead: &Lead| lead.set.len() > config.write_quorum_of(lead.set.len());
     slot.lead().is_some_and(|lead| lead.own_seq >= seq || enough_others(lead))
+}
+
+/// False only if the quorum holds nothing beyond `seq`. It is much cheaper than [`joint_quorum_seq`].
+#[inline]
+pub(crate) fn may_exceed(config: &ShardConfig, lead: &Lead, seq: Seq) -> bool {
+    config.write_quorum_of(lead.set.len()) == 1
+        || !matches!(lead.change, Change::None)
+        || lead.followers.iter().any(|follower| follower.acked > seq)
 }
 
 /// The last seq that W nodes of `set` hold.

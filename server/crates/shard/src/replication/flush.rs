@@ -129,7 +129,7 @@ impl FlushHolds {
     fn announce_flush(&mut self, replica: &mut Replica, now: Now, scope: FlushScope, hold_ns: u64) {
         self.now_ns = now.mono_ns;
         self.announced.insert(scope, now.mono_ns + hold_ns);
-        for link in replica.links.values_mut() {
+        for (_, link) in replica.links_mut() {
             ToPrimary::Flushed { scope, hold_ms: hold_ns / NS_PER_MS }.encode(&mut link.out);
         }
     }

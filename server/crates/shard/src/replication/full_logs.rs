@@ -11,7 +11,7 @@ use crate::{ShardConfig, Slots};
 
 impl Replica {
     pub(crate) fn report_log_space(&mut self, is_full: bool) {
-        for link in self.links.values_mut().filter(|link| link.knows_of_full_log != is_full) {
+        for (_, link) in self.links_mut().filter(|(_, link)| link.knows_of_full_log != is_full) {
             link.knows_of_full_log = is_full;
             ToPrimary::LogFull(is_full).encode(&mut link.out);
         }

@@ -28,6 +28,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub use carousel_cluster::{quorum, successor as recovery};
 use carousel_commands::KeyAt;
 use carousel_protocol::{NodeId, ShardId};
+use litemap::LiteMap;
 
 pub use crate::history::EpochHistory;
 use crate::links::{Inbound, Peer};
@@ -52,7 +53,8 @@ pub struct Primary {
 /// The receiving side of replication, for all slots that a shard follows.
 #[derive(Default)]
 pub(crate) struct Replica {
-    links: BTreeMap<LinkId, Inbound>,
+    /// Change them only through [`Self::link_mut`] and [`Self::links_mut`].
+    links: LiteMap<LinkId, Inbound>,
     /// Unless set, no link has anything to send or to acknowledge.
     may_have_answers: bool,
     /// Memory for a group of frames, and for their keys.

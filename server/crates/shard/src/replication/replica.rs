@@ -3,14 +3,13 @@
 //! A record is logged and acknowledged on arrival and applied when the primary says that it is committed, so
 //! that a record which never reached its quorum can be forgotten without having been seen.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use carousel_cluster::config::Feature;
 use carousel_cluster::planted::{Bug, is_planted};
 use carousel_commands::EffectIter;
 use carousel_protocol::{Epoch, NodeId, Position, Seq, SlotId};
 use carousel_wal::record::{RecordHeader, RecordKind};
+use litemap::LiteMap;
 
 use super::{EpochHistory, Frames, Replica, ToPrimary};
 use crate::context::Context;
@@ -52,10 +51,11 @@ impl Replica {
     }
 
     /// The links from primaries.
-    pub(crate) fn links(&self) -> &BTreeMap<LinkId, Inbound> {
+    pub(crate) fn links(&self) -> &LiteMap<LinkId, Inbound> {
         &self.links
     }
 
+    #[inline]
     pub(crate) fn link_mut(&mut self, link: LinkId) -> Option<&mut Inbound> {
         self.may_have_answers = true;
         self.links.get_mut(&link)

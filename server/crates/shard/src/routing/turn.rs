@@ -6,6 +6,7 @@ use carousel_protocol::{Epoch, Seq, SlotId};
 use carousel_wal::record::{LogPosition, RecordHeader, RecordKind, append_record};
 
 use crate::context::context;
+use crate::replication::commit::may_exceed;
 use crate::slot::{LinkId, PeerIndex};
 use crate::transfer::change::Close;
 use crate::turn::KEPT_BYTES;
@@ -204,7 +205,11 @@ impl Shard {
             for (index, seq) in made.drain(..) {
                 if let Some(lead) = self.slots[index].lead_mut() {
                     lead.own_seq = lead.own_seq.max(seq);
-                    self.recompute_commit(index);
+                    // Usually no replica has answered yet.
+                    let state = &self.slots[index];
+                    if state.lead().is_some_and(|lead| may_exceed(&self.config, lead, state.commit)) {
+                        self.recompute_commit(index);
+                    }
                     self.advance_change(index);
                 } else if self.slots[index].replication.is_none() {
                     self.slots[index].commit = self.slots[index].commit.max(seq);

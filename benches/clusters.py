@@ -208,11 +208,17 @@ def start(stack: ExitStack, program: Sequence[object], under: Sequence[str] = ()
     return node
 
 
-def start_standalone(stack: ExitStack, server: Sequence[object], under: Sequence[str] = ()) -> list[Node]:
-    """A standalone cluster of three Carousel nodes. The primary of database 0 comes first."""
-    nodes = [start(stack, server, under) for _ in range(3)]
+def start_standalone(
+    stack: ExitStack,
+    server: Sequence[object],
+    under: Sequence[str] = (),
+    delay_ms: float = 0,
+    options: Sequence[object] = (),
+) -> list[Node]:
+    """A standalone cluster of three Carousel nodes. The primary of database 0 comes first. `create` gets `options`."""
+    nodes = [start(stack, [*server, *delayed_peer_port(stack, delay_ms)], under) for _ in range(3)]
     admin = [Path(str(server[0])).with_name("cluster-admin"), "--node", nodes[0].address]
-    run(*admin, "create", "--standalone", *(node.address for node in nodes))
+    run(*admin, "create", "--standalone", *options, *(node.address for node in nodes))
     primary = json.loads(run(*admin, "database", "list", "--json"))["databases"][0]["primary"]
     return sorted(nodes, key=lambda node: node.address != primary)
 
@@ -221,6 +227,15 @@ def start_relay(stack: ExitStack, port: int, far_port: int, delay_ms: float) -> 
     """Makes `port` lead to `far_port`, and adds this delay to a round trip."""
     relay = Node(stack, port, [compiled(stack, "relay"), port, far_port, round(delay_ms * 1000 / 2)])
     wait_for([relay], "a relay", lambda: "ready" in relay.log.read_text())
+
+
+def delayed_peer_port(stack: ExitStack, delay_ms: float) -> list[object]:
+    """The settings with which the other nodes reach a Carousel node through a relay. There are none without a delay."""
+    if not delay_ms:
+        return []
+    relay_port, peer_port = free_port(), free_port()
+    start_relay(stack, relay_port, peer_port, delay_ms)
+    return ["--peer-port", peer_port, "--cluster-announce-bus-port", relay_port]
 
 
 class Cluster(ABC):
@@ -276,11 +291,7 @@ class Carousel(Cluster):
 
     def start_node(self) -> str:
         # Nodes and clients share the cores, so the shards are not pinned to them.
-        settings = ["--pin", "no", *self.setup.carousel_settings]
-        if self.setup.delay_ms:
-            relay_port, peer_port = free_port(), free_port()
-            start_relay(self.stack, relay_port, peer_port, self.setup.delay_ms)
-            settings += ["--peer-port", peer_port, "--cluster-announce-bus-port", relay_port]
+        settings = ["--pin", "no", *self.setup.carousel_settings, *delayed_peer_port(self.stack, self.setup.delay_ms)]
         return self.start(self.setup.carousel_dir / "carousel-server", *settings).address
 
     def create(self, primaries: int) -> None:

@@ -98,8 +98,9 @@ def test_bgsave_says_once_that_it_writes_no_dump(trio):
 
 def test_lua_hashes_all_bytes_of_long_strings(trio, redis_server):
     """Only then do the keys of a table have the same order."""
-    script = "local t, all = {}, {} for i = 1, #ARGV do t[ARGV[i]] = i end for _, i in pairs(t) do all[#all + 1] = i end"
-    request = ["EVAL", f"{script} return all", 0, *(f"{'prefix:' * 20}{number}:end" for number in range(100, 200))]
+    script = "local t, all = {}, {} for i = 1, #ARGV do t[ARGV[i]] = i end "
+    script += "for _, i in pairs(t) do all[#all + 1] = i end return all"
+    request = ["EVAL", script, 0, *(f"{'prefix:' * 20}{number}:end" for number in range(100, 200))]
     assert ask(trio.nodes[0].port, *request) == ask(redis_server.port, *request)
 
 

@@ -64,7 +64,7 @@ def test_a_reader_of_the_feed_gets_the_members(tmp_path):
 
 
 def test_a_stored_log_with_ranges_opens(tmp_path):
-    """The members 0 to 9 of `small` and 0 to 299 of `big` had their numbers as scores, and the ranks 2 to -3 were removed."""
+    """`small` had the members 0 to 9 and `big` 0 to 299, scored by their numbers. The ranks 2 to -3 were removed."""
     node = harness.carousel(tmp_path, shards=1)
     shutil.unpack_archive(Path(__file__).parents[1] / "fixtures/ranges/lone.tar.xz", node.directory, filter="data")
     with Client(node.start().port) as client:

@@ -6,6 +6,7 @@ import json
 import random
 import signal
 from datetime import UTC, datetime
+from typing import Any
 
 from cluster import ask, is_healthy
 from disks import Disk
@@ -157,11 +158,19 @@ class Deployment:
         assert process.exit_code in (0, 1), f"cluster-admin {command} has crashed, or rejects its arguments"
         return process.exit_code == 0
 
+    async def databases(self) -> list[dict[str, Any]]:
+        """Empty if the node does not say."""
+        reply = await ask(self.dice.choice(self.hosts), "CAROUSEL", "DATABASE")
+        return list(json.loads(reply)["databases"]) if isinstance(reply, str) else []
+
     async def home_slot(self) -> int | None:
         """The one slot of the clients' database. `None` if that is sharded, or if the node does not say."""
-        reply = await ask(self.dice.choice(self.hosts), "CAROUSEL", "DATABASE")
-        databases = json.loads(reply)["databases"] if isinstance(reply, str) else []
-        return next((entry.get("slot") for entry in databases if entry["number"] == self.database), None)
+        return next((entry.get("slot") for entry in await self.databases() if entry["number"] == self.database), None)
+
+    async def primaries(self) -> dict[int, Node]:
+        """Those of the unsharded databases."""
+        nodes = {node.address: node for node in self.nodes}
+        return {one["number"]: nodes[one["primary"]] for one in await self.databases() if one.get("primary") in nodes}
 
     async def map_versions(self) -> set[int | None]:
         """The versions of the map that the nodes have. `None` stands for a node that does not say."""

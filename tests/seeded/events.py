@@ -15,6 +15,10 @@ from deployment import Deployment, Node, tell
 from scene import Scene
 from scheduler import CONTROLS, CUT, MS, SECOND, elapsed_s
 from slots import slot_of
+from witnesses import WITNESSES, Stage
+
+# The workloads use the databases below this one.
+FIRST_UNUSED_DATABASE = 6
 
 
 @dataclass(frozen=True)
@@ -119,11 +123,12 @@ async def disk_error(scene: Scene) -> None:
     await restart(scene, [node])
 
 
-async def delay_links(scene: Scene, links: list[tuple[Node, Node]], delay_ns: int) -> None:
+@contextmanager
+def delayed(scene: Scene, links: list[tuple[Node, Node]], delay_ns: int) -> Iterator[None]:
     tell(f"{'cut' if delay_ns == CUT else f'delay of {delay_ns // MS} ms'} from, to: {links}")
     for source, destination in links:
         source.host.delay_ns[destination.number] = delay_ns
-    await outage(scene)
+    yield
     for source, destination in links:
         source.host.delay_ns[destination.number] = scene.deployment.latency_ns
 
@@ -132,14 +137,42 @@ async def partition(scene: Scene) -> None:
     """Cuts one node off from the others. Its clients still reach it."""
     nodes = scene.deployment.nodes
     victim = scene.dice.choice(nodes)
-    await delay_links(scene, [link for link in itertools.permutations(nodes, 2) if victim in link], CUT)
+    with delayed(scene, [link for link in itertools.permutations(nodes, 2) if victim in link], CUT):
+        await outage(scene)
+
+
+async def depose(scene: Scene) -> None:
+    """Cuts the primary of the clients' database off while its clients write, read and pop. Then it may die."""
+    deployment, dice = scene.deployment, scene.dice
+    primaries = await deployment.primaries()
+    victim = primaries.get(deployment.database) or dice.choice(deployment.nodes)
+    unused = [number for number, node in primaries.items() if node is victim and number >= FIRST_UNUSED_DATABASE]
+    # Without its acks, a record is open although a replica has it.
+    ends = dice.choice(((0, 1), (0, 1), (1,), (1,), (0,)))
+    links = [link for link in itertools.permutations(deployment.nodes, 2) if any(link[end] is victim for end in ends)]
+    with Stage(scene, victim.ip, dice.choice(unused) if unused else None) as stage:
+        witnesses = asyncio.gather(*(witness(stage) for witness in WITNESSES))
+        await asyncio.sleep(0.3)
+        stage.begins.set()
+        await asyncio.sleep(dice.choice((0, 0, 0.002)))
+        is_killed = dice.random() < 0.25
+        with delayed(scene, links, CUT):
+            scene.burst()
+            await asyncio.sleep(dice.uniform(0.05, 0.3) if is_killed else dice.uniform(0.5, 2.5))
+            if is_killed:
+                tell(f"kill: {victim}")
+                victim.kill()
+        if is_killed:
+            await restart(scene, [victim])
+        await witnesses
 
 
 async def bad_links(scene: Scene) -> None:
     """Cuts or slows any links, each in one direction."""
     links = list(itertools.permutations(scene.deployment.nodes, 2))
     chosen = scene.dice.sample(links, scene.dice.randint(1, len(links)))
-    await delay_links(scene, chosen, scene.dice.choice((CUT, CUT, 5 * MS, 200 * MS)))
+    with delayed(scene, chosen, scene.dice.choice((CUT, CUT, 5 * MS, 200 * MS))):
+        await outage(scene)
 
 
 async def clock_step(scene: Scene) -> None:
@@ -248,6 +281,7 @@ FAULTS = {
     "stop": Event(stop, 2),
     "pause": Event(for_a_while("is_paused", True), 1.5, is_cluster),
     "partition": Event(partition, 3, is_cluster),
+    "depose": Event(depose, 6, is_cluster),
     "bad-links": Event(bad_links, 2, is_cluster),
     "resets": Event(for_a_while("reset_sends_per_million", 30_000), 1),
     "short-sends": Event(for_a_while("split_sends_per_million", 500_000), 0.5),

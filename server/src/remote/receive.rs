@@ -14,6 +14,7 @@ use carousel_relay::{Receiver, Requests, Results};
 use carousel_runtime::current;
 use carousel_shard::CommitWait;
 use carousel_shard::distributed::Blob;
+use carousel_shard::receipts::Receipt;
 use futures::FutureExt as _;
 use futures::channel::oneshot;
 use futures::future::Either;
@@ -64,11 +65,11 @@ impl Inbound {
         self.clients.get_mut().clear();
     }
 
-    /// Executes a batch after the earlier ones of its client.
+    /// Executes a batch after the earlier ones of its client. See [`Receiver::inherit`] for `unrecorded`.
     pub(super) fn execute(
         &self,
         handle: &Rc<ShardHandle>,
-        batch: carousel_relay::Batch,
+        (batch, unrecorded): (carousel_relay::Batch, Option<(SlotId, Receipt)>),
         sources: BTreeMap<Blob, Blob>,
         observer: Observer,
     ) -> Started {
@@ -77,13 +78,14 @@ impl Inbound {
         let previous =
             previous.filter(|previous| batch.follows() || matches!(previous, Previous::Finished(_)));
         let begin = move |previous: Option<Box<Receiver>>, is_fenced: &DirtyFlag| {
-            let receiver = match previous {
+            let mut receiver = match previous {
                 Some(mut receiver) => {
                     receiver.take_batch(&batch);
                     receiver
                 }
                 None => Box::new(Receiver::new(None, &batch, is_fenced)),
             };
+            unrecorded.into_iter().for_each(|replies| receiver.inherit(replies));
             Execution::new(
                 (shard, receiver),
                 (Requests::decode(batch.requests.0), sources),
@@ -187,7 +189,7 @@ impl OpenBatches {
         handle.metrics.open_batches.add(1);
         handle.expect_requests(batch.requests.len());
         let observer = self.spare.pop().unwrap_or_default().reporting_again(wanted);
-        let started = inbound.execute(handle, batch, sources, observer.clone());
+        let started = inbound.execute(handle, (batch, None), sources, observer.clone());
         self.batches.push(Serving { number, started, observer, since: None });
     }
 

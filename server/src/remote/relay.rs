@@ -372,7 +372,8 @@ impl Relay {
                 .boxed_local()
         };
         let event = match action {
-            Action::Send { call, target: Target { node: None, shard }, batch, .. } => {
+            Action::Send { call, target: target @ Target { node: None, shard }, batch, .. } => {
+                let batch = (batch, self.sender.take_unrecorded(target));
                 let new = || Local {
                     inbound: Inbound::new(shard, DirtyFlag::default()),
                     committing: VecDeque::new(),

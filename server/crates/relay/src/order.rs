@@ -161,11 +161,6 @@ impl Earlier {
             }
     }
 
-    /// Lets nothing follow on this slot.
-    pub(crate) fn close(&mut self, slot: SlotId) {
-        self.closed.get_or_insert_default().insert(slot);
-    }
-
     #[inline]
     pub(crate) fn add(&mut self, reach: &Reach, traits: Traits, progress: Progress) {
         let (slots, closes) = match reach {
@@ -176,7 +171,7 @@ impl Earlier {
         for &slot in slots {
             self.used.iter_mut().for_each(|used| used.insert(slot));
             if closes {
-                self.close(slot);
+                self.closed.get_or_insert_default().insert(slot);
             }
             if traits.publishes && progress != Progress::Executed {
                 self.publishing.add(slot);

@@ -160,6 +160,11 @@ impl Receiver {
         }
     }
 
+    /// Takes over what [`crate::Sender::take_unrecorded`] has returned, before a batch that follows no other.
+    pub fn inherit(&mut self, (slot, receipt): (SlotId, Receipt)) {
+        (self.slot, self.stamp.receipt) = (Some(slot), receipt);
+    }
+
     /// `out` has the results of the present batch.
     #[inline]
     fn copy_long_reply(&mut self, out: &[u8]) {

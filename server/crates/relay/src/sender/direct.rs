@@ -12,11 +12,11 @@ use carousel_cluster::planted::{Bug, is_planted};
 use carousel_commands::DirtyFlag;
 use carousel_protocol::SlotId;
 use carousel_shard::Request;
-use carousel_shard::receipts::{Stamp, Ticket};
+use carousel_shard::receipts::{Receipt, Stamp, Ticket};
 
 use super::{RequestId, Sender, State, Time};
 use crate::order::{Reach, Traits};
-use crate::routes::Routes;
+use crate::routes::{Routes, Target};
 use crate::wire::Options;
 
 #[derive(Default)]
@@ -35,11 +35,6 @@ impl Direct {
     /// Whether some are open that were executed by other routes than these.
     pub(super) fn is_rerouted(&self, routes: &Rc<Routes>) -> bool {
         self.place.as_ref().is_some_and(|(_, own)| !Rc::ptr_eq(own, routes))
-    }
-
-    /// Whether the receipt of a further write would have to carry replies that only this side has.
-    pub(super) fn has_unrecorded(&self) -> bool {
-        self.stamp.as_ref().is_none_or(|stamp| !stamp.receipt.is_empty())
     }
 }
 
@@ -60,6 +55,15 @@ impl Sender {
     /// The slot of the open direct requests.
     pub fn direct_slot(&self) -> Option<SlotId> {
         self.direct.place.as_ref().map(|(slot, _)| *slot)
+    }
+
+    /// The open direct replies that are in no record, if their slot is on this shard. The [receiver](crate::Receiver::inherit) of the
+    /// next batch there must get them, for the receipt of its first write.
+    pub fn take_unrecorded(&mut self, target: Target) -> Option<(SlotId, Receipt)> {
+        let (slot, _) =
+            self.direct.place.as_ref().filter(|(slot, routes)| routes.target(*slot) == Ok(target))?;
+        let stamp = self.direct.stamp.as_mut().filter(|stamp| !stamp.receipt.is_empty())?;
+        Some((*slot, std::mem::take(&mut stamp.receipt)))
     }
 
     /// Whether a request is direct and open.

@@ -184,9 +184,6 @@ impl Sender {
                 return;
             }
             are_all_started &= entry.state != State::Waiting;
-            if matches!(entry.state, State::Direct { .. }) && self.direct.has_unrecorded() {
-                earlier.close(entry.slot());
-            }
             entry
                 .progress()
                 .into_iter()

@@ -196,13 +196,14 @@ fn a_request_starts_behind_a_direct_write_and_its_reply_counts_only_after_that_c
 }
 
 #[test]
-fn nothing_follows_a_direct_read_on_its_slot_until_a_record_has_its_reply() {
-    let mut client = Client::new(&[]);
+fn a_relayed_write_starts_behind_a_direct_read_and_gets_its_reply_for_the_receipt() {
+    let (mut client, slot) = (Client::new(&[]), carousel_protocol::key_slot(b"a"));
     client.execute("GET a");
-    ["INCR a", "GET b"].into_iter().for_each(|line| client.add(line));
-    assert_eq!(client.started(), ["GET b"]);
-    client.sender.on_direct_commit(|| client.time);
+    client.add("INCR a");
     assert_eq!(client.started(), ["INCR a"]);
+    let target = client.routes.target(slot).unwrap();
+    assert_eq!(client.sender.take_unrecorded(target).map(|(slot, _)| slot), Some(slot));
+    assert!(client.sender.take_unrecorded(target).is_none());
 }
 
 #[test]

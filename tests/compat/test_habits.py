@@ -34,10 +34,12 @@ def test_a_pause_of_writes_lets_scripts_run_that_cannot_write(trio):
 
 
 def test_a_pause_caches_no_script_of_a_client_without_a_login(tmp_path, stop_servers):
-    node = harness.carousel(tmp_path, settings=["--requirepass", "secret"]).start()
-    with Client(node.port) as operator, Client(node.port) as stranger:
-        assert operator.pipeline(["AUTH", "secret"], ["CLIENT", "PAUSE", 200, "WRITE"]) == ["OK", "OK"]
-        assert stranger.call("EVAL", NO_WRITES, 1, "paused").text.startswith("NOAUTH")
+    node = harness.carousel(tmp_path).start()
+    with Client(node.port) as operator:
+        assert operator.pipeline(["CONFIG", "SET", "requirepass", "secret"], ["AUTH", "secret"]) == ["OK", "OK"]
+        with Raw(node.port) as stranger:
+            assert operator.call("CLIENT", "PAUSE", 200, "WRITE") == "OK"
+            assert stranger.call("EVAL", NO_WRITES, 1, "paused").startswith(b"-NOAUTH")
         assert operator.call("SCRIPT", "EXISTS", hashlib.sha1(NO_WRITES.encode()).hexdigest()) == [0]
 
 

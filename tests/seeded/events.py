@@ -147,21 +147,24 @@ async def depose(scene: Scene) -> None:
     primaries = await deployment.primaries()
     victim = primaries.get(deployment.database) or dice.choice(deployment.nodes)
     unused = [number for number, node in primaries.items() if node is victim and number >= FIRST_UNUSED_DATABASE]
-    # Without its acks, a record is open although a replica has it.
-    ends = dice.choice(((0, 1), (0, 1), (1,), (1,), (0,)))
-    links = [link for link in itertools.permutations(deployment.nodes, 2) if any(link[end] is victim for end in ends)]
+    links = [link for link in itertools.permutations(deployment.nodes, 2) if victim in link]
+    # Without its acks, a record is open although a replica has it. A cut in both directions brings a failover.
+    acks, records = ([link for link in links if link[end] is victim] for end in (1, 0))
+    first, then = dice.choice(((acks, records), (acks, records), (links, []), (links, []), (acks, []), (records, [])))
     with Stage(scene, victim.ip, dice.choice(unused) if unused else None) as stage:
         witnesses = asyncio.gather(*(witness(stage) for witness in WITNESSES))
         await asyncio.sleep(0.3)
         stage.begins.set()
         await asyncio.sleep(dice.choice((0, 0, 0.002)))
         is_killed = dice.random() < 0.25
-        with delayed(scene, links, CUT):
+        with delayed(scene, first, CUT):
             scene.burst()
-            await asyncio.sleep(dice.uniform(0.05, 0.3) if is_killed else dice.uniform(0.5, 2.5))
-            if is_killed:
-                tell(f"kill: {victim}")
-                victim.kill()
+            await asyncio.sleep(0.05)
+            with delayed(scene, then, CUT):
+                await asyncio.sleep(dice.uniform(0, 0.25) if is_killed else dice.uniform(0.5, 2.5))
+                if is_killed:
+                    tell(f"kill: {victim}")
+                    victim.kill()
         if is_killed:
             await restart(scene, [victim])
         await witnesses

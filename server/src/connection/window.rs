@@ -82,19 +82,19 @@ impl Window {
         alone: bool,
     ) -> WindowEnd {
         self.end();
-        if self.args.is_empty() {
-            self.args.resize_with(REQUESTS_MAX, Vec::new);
+        if self.begun > 0 {
+            self.args.swap(0, std::mem::take(&mut self.begun));
         }
-        self.args.swap(0, std::mem::take(&mut self.begun));
         let mut at = start;
         let requests_max = if alone { 1 } else { REQUESTS_MAX };
         while self.requests.len() < requests_max {
             let n = self.requests.len();
             let rest = &input[at..];
             if rest.is_empty() {
-                self.begun = n;
-                self.args[n].clear();
                 return WindowEnd::NeedInput(1);
+            }
+            if n == self.args.len() {
+                self.args.push(Vec::new());
             }
             match parser.parse(rest, &mut self.args[n]) {
                 Ok(Parsed::Complete { consumed }) => {

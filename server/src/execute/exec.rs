@@ -25,7 +25,7 @@ use super::footprint::Footprint;
 use super::messages::Underway;
 use super::migrate_target::PollGone;
 use super::observe::{Observer, seen};
-use super::script::{Program, is_read_only_script};
+use super::script::Program;
 use super::search::{begin_with_indexes, may_search};
 use super::session::{detached_session, execute_in_session};
 use super::transaction::Transaction;
@@ -225,10 +225,8 @@ pub(crate) async fn execute_relayed(
     out: &mut Vec<u8>,
 ) -> Result<Option<(Waits, Option<Underway>)>, Refusal> {
     let (spec, shard, is_exec) = (command.spec, handle.owner(slot), command.spec.id == CommandId::Exec);
-    let is_read_only = is_read_only_script(handle, spec, command.argv());
     let commands = if is_exec { options.queued } else { vec![command] };
-    let mut footprint = Footprint { until_ns: Some(until_ns), ..Footprint::in_slot(handle, &commands, slot) };
-    footprint.writes &= !is_read_only;
+    let footprint = Footprint { until_ns: Some(until_ns), ..Footprint::in_slot(handle, &commands, slot) };
     let may_reserve = shard == handle.id && handle.has_other_members();
     let searching = commands.iter().find(|command| may_reserve && may_search(handle, seen(command)));
     let (mut transaction, _indexes) = match searching {

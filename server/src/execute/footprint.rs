@@ -8,6 +8,7 @@ use carousel_protocol::{ShardId, SlotId, key_slot};
 use carousel_shard::command::OwnedCommand;
 use carousel_shard::{LockRequest, Refusal};
 
+use super::script::is_read_only_script;
 use crate::plan::{is_script, is_write, may_write, uses_all_slots};
 use crate::worker::{ShardGuard, ShardHandle};
 
@@ -205,7 +206,7 @@ impl Footprint {
                 this.has_scripts = true;
                 this.script_bytes += argv.parts().0.len();
             }
-            this.writes |= may_write(spec);
+            this.writes |= may_write(spec) && !is_read_only_script(handle, spec, argv);
             if is_write(spec) {
                 this.need.add(handle, spec, argv);
                 this.fills |= filled_keys(spec, argv).next().is_some();

@@ -1,5 +1,8 @@
 //! Publishes a shard's figures for the other threads: periodically, and at once for `INFO` and the cluster's status.
 
+use std::collections::BTreeSet;
+
+use carousel_protocol::NodeId;
 use carousel_runtime::turns;
 use carousel_shard::memory::ReplicationBytes;
 use carousel_shard::survey::Survey;
@@ -9,7 +12,7 @@ use super::journal::Journal;
 use super::states::ShardState;
 use super::{ShardGuard, ShardHandle};
 
-/// A shard that has been idle for this many periods reads its slots only once in as many.
+/// A shard that has been idle for this many periods reads its slots no more. While a replica lags, it does once in as many.
 const IDLE_PERIODS: u64 = 5;
 /// A survey takes this many ticks, which is less than a period.
 const SURVEY_TICKS: usize = 16;
@@ -18,8 +21,11 @@ const SURVEY_TICKS: usize = 16;
 /// [`carousel_node::limits::KEYS_COUNTED_EVERY`], in different ticks.
 #[derive(Default)]
 pub(super) struct Publisher {
-    activity: [u64; 6],
+    /// With the nodes that were unreachable.
+    activity: ([u64; 6], BTreeSet<NodeId>),
     idle_periods: u64,
+    /// The last survey has found a replica that lags.
+    has_lag: bool,
     /// The version of the cluster's state at the last count of incomplete copies.
     counted_version: u64,
     next: Pass,
@@ -43,9 +49,11 @@ pub(super) struct Publications {
 
 impl Publisher {
     pub(super) fn begin_period(&mut self, handle: &ShardHandle) {
-        let before = std::mem::replace(&mut self.activity, handle.enter_own().activity());
+        let activity = handle.enter_own().activity();
+        let before = std::mem::replace(&mut self.activity, (activity, handle.node.map().unreachable.clone()));
         self.idle_periods = if before == self.activity { self.idle_periods + 1 } else { 0 };
-        let is_due = self.idle_periods < IDLE_PERIODS || self.idle_periods.is_multiple_of(IDLE_PERIODS);
+        let is_due = self.idle_periods < IDLE_PERIODS
+            || self.has_lag && self.idle_periods.is_multiple_of(IDLE_PERIODS);
         if is_due && matches!(self.next, Pass::None) {
             self.next = Pass::Keys;
         }
@@ -71,6 +79,8 @@ impl Publisher {
                 if !handle.enter_own().core.upkeep().survey_step(handle.now(), &mut survey, SURVEY_TICKS) {
                     Pass::Survey(survey, publications)
                 } else {
+                    self.has_lag = survey.slots_lacking_copy > 0
+                        || survey.lag.values().any(|lag| lag.records > 0 || lag.slots_out_of_sync > 0);
                     if publications.lag == handle.publications.get().lag {
                         handle.metrics.set_replica_lag(survey.lag);
                         handle.metrics.slots_lacking_copy.set(survey.slots_lacking_copy as u64);

@@ -242,13 +242,17 @@ impl Destination {
     /// # Errors
     /// The target stays unreachable.
     pub async fn modes(&self) -> Result<Databases> {
+        if self.product() != Product::Carousel {
+            return Ok(Databases::default());
+        }
         let reply = self.call(&[b"CAROUSEL", b"DATABASE"]).await?;
         Ok(reply.as_bytes().and_then(|json| serde_json::from_slice(json).ok()).unwrap_or_default())
     }
 
     /// Whether the version of every primary knows this argument of `CLIENT FORWARD`.
     pub(super) async fn knows_forwarding(&self, argument: &[u8]) -> bool {
-        self.on_each_primary(&[b"CLIENT", b"FORWARD", argument]).await.is_ok()
+        self.product() == Product::Carousel
+            && self.on_each_primary(&[b"CLIENT", b"FORWARD", argument]).await.is_ok()
     }
 
     /// Each member's reply to `INFO server`, also of those that lead no slot. Empty on a lone node, and without [`Self::sources`].

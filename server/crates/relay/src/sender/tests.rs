@@ -186,10 +186,7 @@ fn a_request_starts_behind_a_direct_write_and_its_reply_counts_only_after_that_c
     assert!(!client.sender.allows_direct(carousel_protocol::key_slot(b"a"), &client.routes));
     assert_eq!(client.started(), ["GET a"]);
     client.sender.on_executed(client.calls[0].0);
-    assert!(
-        client.respond(Status::Answered).is_empty(),
-        "the push waits for the commit, and the message for the push"
-    );
+    assert_eq!(client.respond(Status::Answered), ["PUBLISH c a"], "the push waits for the commit");
     client.sender.on_direct_commit(|| client.time);
     assert_eq!(client.sender.first_answer().map(|it| it.fate), Some(Fate::Replied));
     assert_eq!(client.started(), ["RPUSH q a"]);

@@ -1,5 +1,6 @@
 """A database's primary executes its own clients' requests directly, and a read waits only for its keys."""
 
+import time
 from contextlib import ExitStack
 
 import pytest
@@ -56,13 +57,18 @@ def test_after_a_failover_open_requests_have_taken_effect_once_and_in_order(clus
     requests = [["INCR", "n"], ["GET", "n"], ["EVAL", INCREMENT, 1, "n"], *multi(["INCR", "n"]), ["GET", "n"]]
     # A transaction with a message is relayed.
     requests += [*multi(["INCR", "n"], ["PUBLISH", "news", "x"]), ["SET", "last", "x"], ["GET", "n"]]
+    # Clocks may differ by a tenth. So a copy's receipts must begin that much of the failover's time before a request.
+    time.sleep(2)
     with Client(nodes[0].port) as client, ExitStack() as stack:
         assert client.call("SET", "n", 0) == "OK"
-        stack.enter_context(held(getattr(link, lost) for link in links(REPLICATION, *nodes)))
+        replication = links(REPLICATION, *nodes)
+        stack.enter_context(held(getattr(link, lost) for link in replication))
         client.send(*requests)
         assert not client.has_input(0.2)
         with cut(*nodes):
             eventually("the failover", lambda: ask(nodes[1].port, "SET", "probe", 1) == "OK")
+            for link in replication:
+                link.break_at_dialler()
         stack.close()
         expected = [1, "1", 2, "OK", "QUEUED", [3], "3", "OK", "QUEUED", "QUEUED", [4, 0], "OK", "4"]
         assert client.replies(len(requests)) == expected

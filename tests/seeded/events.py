@@ -6,7 +6,7 @@ No fault exceeds what `docs/develop/consistency.md` promises to survive with the
 import asyncio
 import itertools
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 
 from clients import Task
@@ -133,6 +133,15 @@ def delayed(scene: Scene, links: list[tuple[Node, Node]], delay_ns: int) -> Iter
         source.host.delay_ns[destination.number] = scene.deployment.latency_ns
 
 
+async def end_silent_connections(scene: Scene) -> None:
+    """What a cut has held up is lost. Otherwise it arrives when the cut ends."""
+    tell("the connections across the cut end")
+    with ExitStack() as stack:
+        for node in scene.deployment.nodes:
+            stack.enter_context(host_field(node, "ends_silent_connections", True))
+        await asyncio.sleep(0.03)
+
+
 async def partition(scene: Scene) -> None:
     """Cuts one node off from the others. Its clients still reach it."""
     nodes = scene.deployment.nodes
@@ -165,6 +174,8 @@ async def depose(scene: Scene) -> None:
                 if is_killed:
                     tell(f"kill: {victim}")
                     victim.kill()
+                if dice.random() < 0.7:
+                    await end_silent_connections(scene)
         if is_killed:
             await restart(scene, [victim])
         await witnesses

@@ -37,6 +37,7 @@ class Host(ctypes.Structure):
         ("fails_writes", c_bool),
         ("fails_syncs", c_bool),
         ("has_journal", c_bool),
+        ("ends_silent_connections", c_bool),
         ("visits", c_uint16 * 2**14),
     )
 

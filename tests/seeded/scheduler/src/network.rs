@@ -127,6 +127,10 @@ pub fn deliver_held(baton: &Baton) -> u64 {
     let mut next_ns = NEVER;
     network().held.retain(|stream, held| {
         let is_cut = stream.delay_ns(baton) == NEVER;
+        if is_cut && baton.host().ends_silent_connections {
+            _ = held.socket.shutdown(Shutdown::Both);
+            return false;
+        }
         let again_ns = if is_cut { Some(baton.now_ns() + RETRY_NS) } else { held.deliver(baton.now_ns()) };
         again_ns.inspect(|ns| next_ns = next_ns.min(*ns)).is_some()
     });

@@ -43,6 +43,8 @@ pub struct Host {
     pub fails_syncs: bool,
     /// Changes to its files are recorded, so that the test can undo those that were not synced.
     pub has_journal: bool,
+    /// A connection that holds bytes for a cut link ends without them, as it does after a long silence.
+    pub ends_silent_connections: bool,
     /// How often each site of a point has been visited. Clearing it brings a new burst of stalls.
     pub visits: [u16; SITES],
 }

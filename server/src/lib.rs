@@ -2,6 +2,8 @@
 //!
 //! The logic that they drive is in the crates under `server/crates`. `docs/internals/architecture.md` shows how a request travels.
 
+mod all_nodes;
+mod blocking;
 pub mod boot;
 mod connection;
 pub mod descriptors;
@@ -11,10 +13,12 @@ pub mod log_filter;
 mod moved;
 mod plan;
 pub mod platform;
-mod remote;
+mod pubsub;
+mod relay;
 mod search;
 mod shard_start;
 mod shard_thread;
+mod transaction;
 mod worker;
 
 pub use carousel_cluster::{config, placement, planted};

@@ -9,25 +9,25 @@ use carousel_relay::RequestId;
 use carousel_shard::CommitWait;
 
 use super::bounds::reuse;
-use crate::remote::Relay;
+use crate::relay::Relay;
 use crate::worker::{Released, Since};
 
 /// Replies in request order.
 #[derive(Default)]
-pub(super) struct Batch {
+pub(crate) struct Batch {
     /// Reply bytes, except those of relayed requests.
-    pub(super) out: Vec<u8>,
+    pub(crate) out: Vec<u8>,
     /// Each with its range in `out`.
     pending: VecDeque<(Pending, Range<usize>)>,
     /// So much of `out` has been passed on.
     done: usize,
     /// Roughly the memory that its requests take until their commits, in records or in the relay.
-    pub(super) request_bytes: usize,
+    pub(crate) request_bytes: usize,
 }
 
 /// What a reply waits for.
 #[derive(Clone, Copy)]
-pub(super) enum Pending {
+pub(crate) enum Pending {
     Commit(ShardId, CommitWait),
     /// One commit of a [direct](super::direct) request. If it fails, the relay makes the reply instead.
     Direct {
@@ -69,7 +69,7 @@ impl Batch {
 
     /// Leaves a place for the reply to a relayed request.
     #[inline]
-    pub(super) fn add_relayed(&mut self, id: RequestId) {
+    pub(crate) fn add_relayed(&mut self, id: RequestId) {
         self.pending.push_back((Pending::Relayed { id, is_muted: false }, self.out.len()..self.out.len()));
     }
 
@@ -98,7 +98,7 @@ impl Batch {
 
     /// What it counts towards the bound of its connection.
     #[inline]
-    pub(super) fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.out.len() + self.request_bytes + self.pending.len() * size_of::<(Pending, Range<usize>)>()
     }
 

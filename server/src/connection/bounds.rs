@@ -40,7 +40,7 @@ impl Connection {
     ///
     /// Many clients send a whole pipeline before they read the first reply. Once the socket's buffers are full in both directions, that
     /// would deadlock. So while a write stalls, this reads ahead, up to `client-query-buffer-limit`.
-    pub(super) async fn until(&self, input: &mut Input, is_met: impl Fn(&Outbox) -> bool) {
+    pub(crate) async fn until(&self, input: &mut Input, is_met: impl Fn(&Outbox) -> bool) {
         let (outbox, mut patience) = (&*self.outbox, None);
         poll_fn(|context| {
             // An unauthenticated client gets neither a backlog nor a buffer for reading ahead.

@@ -20,7 +20,7 @@ use crate::plan::reads_unnamed_keys;
 /// One probe of the primary serves all reads that had arrived by then. But a read that follows a relayed request must also see what
 /// that has written or seen, and so needs a later probe.
 #[derive(Default)]
-pub(super) struct CopyReads {
+pub(crate) struct CopyReads {
     /// When the first read after the last relayed request was free to run.
     resumed_ns: Cell<Option<u64>>,
 }
@@ -28,7 +28,7 @@ pub(super) struct CopyReads {
 impl CopyReads {
     /// A request goes to a primary.
     #[inline]
-    pub(super) fn interrupt(&self) {
+    pub(crate) fn interrupt(&self) {
         self.resumed_ns.set(None);
     }
 
@@ -46,7 +46,7 @@ impl CopyReads {
 
 impl Connection {
     /// Executes a read on this node's copy, or parks it. `None` if it is to be relayed to the primary.
-    pub(super) fn read_at_copy(
+    pub(crate) fn read_at_copy(
         &mut self,
         now: Now,
         slot: SlotId,

@@ -20,13 +20,13 @@ use super::request::{Begun, Flow, later};
 use super::serve::Connection;
 use super::work::Task;
 use crate::execute::command::{self, Terms, may_visit};
-use crate::execute::exec::execute_relayed;
 use crate::execute::observe::{Observer, seen};
-use crate::remote::{caller_of, cut_off_reply, refusal_of_node};
+use crate::relay::{caller_of, cut_off_reply, refusal_of_node};
+use crate::transaction::exec::execute_relayed;
 use crate::worker::{ShardHandle, Waits};
 
 /// A direct script or `EXEC` that has ended.
-pub(super) struct Ended {
+pub(crate) struct Ended {
     id: RequestId,
     stamp: Box<Stamp>,
     outcome: Outcome,
@@ -44,7 +44,7 @@ impl Connection {
     /// The slot's shard and the routes, if the next request on it may be direct.
     #[inline]
     pub(super) fn direct_shard(&self, slot: SlotId) -> Option<(ShardId, Rc<Routes>)> {
-        let routes = self.proxy.routes();
+        let routes = self.router.routes();
         let target = routes.target(slot).ok().filter(|target| target.node.is_none())?;
         let relay = self.outbox.relay.borrow();
         relay
@@ -61,7 +61,7 @@ impl Connection {
 
     /// Executes a data command, or relays it after a refusal. `None` if it has done neither.
     #[inline]
-    pub(super) fn run_directly(
+    pub(crate) fn run_directly(
         &mut self,
         now: Now,
         slot: SlotId,
@@ -146,7 +146,7 @@ impl Connection {
     }
 
     /// As [`Self::direct_shard`], for a script or an `EXEC` with these commands.
-    pub(super) fn direct_transaction(
+    pub(crate) fn direct_transaction(
         &self,
         now: Now,
         (reach, traits): &(Reach, Traits),
@@ -165,7 +165,7 @@ impl Connection {
     }
 
     /// Executes a script or an `EXEC`. The connection awaits one that takes long.
-    pub(super) fn run_transaction_directly(
+    pub(crate) fn run_transaction_directly(
         &mut self,
         now: Now,
         ((slot, routes), traits): ((SlotId, Rc<Routes>), Traits),

@@ -32,7 +32,7 @@ pub(super) enum FlushMemory {
 
 impl Connection {
     /// Before a flush in a cluster, makes its shards pause the hand-overs that would delay it.
-    pub(super) fn make_way_for_flush(&self, spec: &CommandSpec) {
+    pub(crate) fn make_way_for_flush(&self, spec: &CommandSpec) {
         if is_flush(spec) && self.handle.is_in_cluster() {
             let now = self.handle.now();
             for shard in
@@ -67,15 +67,15 @@ impl Connection {
 
     /// Whether a checkpoint must precede the reply, so that a restart does not bring the keys back. As in Redis, this
     /// applies to `FLUSHALL`. With a log it is unnecessary.
-    pub(super) fn is_saved_after(&self, spec: &CommandSpec) -> bool {
+    pub(crate) fn is_saved_after(&self, spec: &CommandSpec) -> bool {
         spec.id == CommandId::FlushAll && self.handle.node.settings().relies_on_saves()
     }
 
     /// Whether it is a flush of all nodes, after which indexes must be dropped.
-    pub(super) fn flushes_indexes(&self, spec: &CommandSpec) -> bool {
+    pub(crate) fn flushes_indexes(&self, spec: &CommandSpec) -> bool {
         let is_whole =
-            self.session.is_proxy() || !self.handle.has_other_members() && self.session.only_shard.is_none();
-        is_flush(spec) && is_whole && self.proxy.has_indexes()
+            self.session.relays() || !self.handle.has_other_members() && self.session.only_shard.is_none();
+        is_flush(spec) && is_whole && self.router.has_indexes()
     }
 
     /// Once a command has been committed, drops the indexes of a flush, and takes a checkpoint if `is_saved`. A failure of that does not
@@ -91,7 +91,7 @@ impl Connection {
         }
         let mut reply = self.handle.released(&executed.1).await.err().unwrap_or(executed.0);
         if self.flushes_indexes(command.spec) {
-            reply = Box::pin(self.proxy.drop_flushed_indexes(command, reply)).await;
+            reply = Box::pin(self.router.drop_flushed_indexes(command, reply)).await;
         }
         if is_saved {
             let _ = self.handle.ask_control(ControlRequest::Save(SaveRequest::BegunSince)).await;

@@ -68,12 +68,12 @@ impl Connection {
         {
             self.follow_map();
         }
-        let is_proxy = self.session.is_proxy();
-        if is_proxy != self.view.is_proxy && !self.multi.watches().is_empty() {
-            // A relayed `EXEC` cannot check a local watch, nor a local one a remote watch.
+        let relays = self.session.relays();
+        if relays != self.view.relays && !self.multi.watches().is_empty() {
+            // A relayed `EXEC` cannot check a local watch, nor a local one a relayed watch.
             self.multi.dirty_flag().set();
         }
-        self.view = View { is_proxy, may_cross_slots: view.may_cross_slots || is_proxy, ..view };
+        self.view = View { relays, may_cross_slots: view.may_cross_slots || relays, ..view };
         let node = &self.handle.node;
         node.refresh_login(&mut self.session);
         self.observer.tracker = None;
@@ -87,7 +87,7 @@ impl Connection {
     }
 
     /// Runs after a session command, which may have changed settings or hooks.
-    pub(super) fn after_session_command(&mut self, now: Now) {
+    pub(crate) fn after_session_command(&mut self, now: Now) {
         self.handle.spread_settings();
         self.meter.settings = self.handle.settings().timing;
         self.refresh_hooks(now);

@@ -19,7 +19,7 @@ struct Run {
 
 /// The requests that are timed next.
 pub(super) struct Meter {
-    pub(super) settings: TimingSettings,
+    pub(crate) settings: TimingSettings,
     /// When the previous measurement ended, on the shard's clock.
     since_ns: u64,
     /// Window index of the first untimed request.
@@ -56,7 +56,7 @@ impl Default for Meter {
 impl Meter {
     /// A batch begins.
     #[inline]
-    pub(super) fn begin(&mut self, now_ns: u64, settings: TimingSettings) {
+    pub(crate) fn begin(&mut self, now_ns: u64, settings: TimingSettings) {
         (self.settings, self.since_ns, self.used, self.joined) = (settings, now_ns, 0, NOTHING);
         self.longest_ns = 0;
     }
@@ -91,7 +91,7 @@ impl Meter {
     }
 
     /// Starts a new measurement with this request. Returns whether it is timed individually.
-    pub(super) fn start(&mut self, spec: &'static CommandSpec, entry: EntryId) -> bool {
+    pub(crate) fn start(&mut self, spec: &'static CommandSpec, entry: EntryId) -> bool {
         let is_together = self.settings.is_together(spec);
         self.push(entry);
         self.joined = if is_together { spec.id as u16 } else { NOTHING };
@@ -123,7 +123,7 @@ impl Meter {
 
     /// Whether there is nothing to time.
     #[inline]
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.used == 0
     }
 

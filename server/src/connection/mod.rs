@@ -4,31 +4,23 @@
 //! in the [`outbox`] for its commits, while the connection reads and executes the next one.
 
 mod batch;
-mod blocking;
 mod bounds;
 mod copy_reads;
 mod direct;
-mod dismissal;
+pub(crate) mod dismissal;
 mod flush;
 mod hooks;
-mod input;
+pub(crate) mod input;
 mod meter;
 mod mode;
 mod moving;
-mod multi;
-mod outbox;
-mod queues;
-mod remote;
-mod remote_blocking;
-mod remote_exec;
-mod replica_port;
+pub(crate) mod outbox;
+pub(crate) mod replica_port;
 mod replicas;
-mod request;
-mod serve;
+pub(crate) mod request;
+pub(crate) mod serve;
 mod shard_port;
-mod subscriptions;
-mod transaction;
 mod window;
-mod work;
+pub(crate) mod work;
 
 pub use serve::serve;

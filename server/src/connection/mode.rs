@@ -6,21 +6,21 @@ use carousel_protocol::Database;
 use carousel_protocol::command_table::{CommandId, CommandSpec};
 use carousel_protocol::resp::Argv;
 
-use super::multi::is_never_queued;
 use super::outbox::Outbox;
 use super::serve::{Connection, Pause};
 use crate::plan::{holds_requests, waits_for_mode};
+use crate::transaction::multi::is_never_queued;
 
 impl Connection {
     /// Routes the selected database by the node's present map.
-    pub(super) fn follow_map(&mut self) {
+    pub(crate) fn follow_map(&mut self) {
         let node = &self.handle.node;
         let map = node.map();
         let modes = &map.state.databases;
         self.database = modes.route(self.session.database);
         self.session
             .follow_cluster(node.is_standalone_in(&map), map.state.read_quorum_of(map.state.copies_wanted()));
-        self.lacks_map = self.session.is_proxy()
+        self.lacks_map = self.session.relays()
             && !(map.joined() && map.registered)
             && (map.has_left() || node.cluster_stats.started_as_member() != Some(false));
         self.mode_change = holds_requests(modes).then(|| map.state.clone());

@@ -48,7 +48,7 @@ impl Connection {
             || session.monitor.is_some();
         let has_transaction = multi.is_open()
             || !multi.watches().is_empty()
-            || multi.remote.is_some()
+            || multi.relayed.is_some()
             || multi.dirty_flag().is_set();
         !gets_pushes
             && !has_transaction

@@ -20,23 +20,23 @@ use futures::future::LocalBoxFuture;
 
 use super::batch::Batch;
 use super::bounds::reuse;
-use crate::remote::Relay;
+use crate::relay::Relay;
 use crate::worker::{ShardHandle, Since};
 
 /// A batch behind others has no buffer to reuse, and starts with one of this size.
 const PIPELINE_REPLY_BYTES: usize = 256;
 
 /// The sending half of a connection.
-pub(super) struct Outbox {
+pub(crate) struct Outbox {
     handle: Rc<ShardHandle>,
     client: Arc<Client>,
     /// From the first relayed request on.
-    pub(super) relay: RefCell<Option<Box<Relay>>>,
+    pub(crate) relay: RefCell<Option<Box<Relay>>>,
     queue: RefCell<Queue>,
     /// Decides which pushes may be written.
     pub(super) activity: Cell<Activity>,
     /// The execution of requests waits for the outbox.
-    pub(super) is_awaited: Cell<bool>,
+    pub(crate) is_awaited: Cell<bool>,
     has_progressed: Cell<bool>,
 }
 
@@ -72,7 +72,7 @@ struct Sealed {
 }
 
 impl Outbox {
-    pub(super) fn new(handle: Rc<ShardHandle>, client: Arc<Client>) -> Self {
+    pub(crate) fn new(handle: Rc<ShardHandle>, client: Arc<Client>) -> Self {
         let (relay, is_awaited, has_progressed) = Default::default();
         // Most clients never have more than one batch here.
         let queue = Queue {
@@ -94,7 +94,7 @@ impl Outbox {
 
     /// Must precede the execution of further requests. The pushes so far then leave with the replies so far.
     #[inline]
-    pub(super) fn begin(&self, batch: &mut Batch) {
+    pub(crate) fn begin(&self, batch: &mut Batch) {
         let queue = &mut *self.queue.borrow_mut();
         if batch.out.capacity() == 0 {
             std::mem::swap(batch, &mut queue.spare);
@@ -133,12 +133,12 @@ impl Outbox {
     }
 
     /// Keeps back the replies of the next sealed batch until `hold` has completed.
-    pub(super) fn hold_next(&self, hold: LocalBoxFuture<'static, ()>) {
+    pub(crate) fn hold_next(&self, hold: LocalBoxFuture<'static, ()>) {
         self.queue.borrow_mut().next_hold = Some(hold);
     }
 
     /// Whether no sealed batch is kept back in that way.
-    pub(super) fn has_no_hold(&self) -> bool {
+    pub(crate) fn has_no_hold(&self) -> bool {
         self.queue.borrow().batches.iter().all(|sealed| sealed.hold.is_none())
     }
 
@@ -154,7 +154,7 @@ impl Outbox {
     }
 
     /// Whether all replies have had their commits.
-    pub(super) fn is_settled(&self) -> bool {
+    pub(crate) fn is_settled(&self) -> bool {
         self.queue.borrow().batches.is_empty()
     }
 
@@ -164,12 +164,12 @@ impl Outbox {
     }
 
     #[inline]
-    pub(super) fn is_relay_idle(&self) -> bool {
+    pub(crate) fn is_relay_idle(&self) -> bool {
         self.relay.borrow().as_ref().is_none_or(|relay| relay.sender.is_idle())
     }
 
     /// Whether all relayed requests on keys have been executed.
-    pub(super) fn is_executed(&self) -> bool {
+    pub(crate) fn is_executed(&self) -> bool {
         self.relay.borrow_mut().as_mut().is_none_or(|relay| {
             relay.flush();
             relay.sender.are_all_executed()

@@ -10,15 +10,15 @@ use carousel_shard::Redirection;
 use carousel_shard::Refusal;
 
 use super::serve::Connection;
-use crate::execute::key_slots;
 use crate::execute::script::Program;
-use crate::plan::{Plan, Remote, View, is_script, route};
+use crate::plan::{Plan, Relayed, View, is_script, route};
+use crate::transaction::footprint::key_slots;
 use crate::worker::ShardHandle;
 
-pub(super) const READ_ONLY: &str = "READONLY You can't write against a read only replica.";
+pub(crate) const READ_ONLY: &str = "READONLY You can't write against a read only replica.";
 
 /// Whether a read-only replica port refuses a command. `EXEC` asks again, because a script may be loaded after it was queued.
-pub(super) fn is_write_at_replica(handle: &ShardHandle, spec: &'static CommandSpec, argv: Argv<'_>) -> bool {
+pub(crate) fn is_write_at_replica(handle: &ShardHandle, spec: &'static CommandSpec, argv: Argv<'_>) -> bool {
     let is_writing_script =
         is_script(spec) && Program::find(handle, spec, argv).is_ok_and(|program| !program.is_read_only);
     handle.has_other_members() && (is_writing_script || spec.flags_for(argv).contains(Flags::WRITE))
@@ -44,18 +44,18 @@ impl Connection {
             return Err(self.redirection_of_write(slot).unwrap_or_else(|| Refusal::Answer(READ_ONLY.into())));
         }
         let is_local = match plan {
-            Plan::Remote(Remote::Refused(_)) => {
+            Plan::Relayed(Relayed::Refused(_)) => {
                 matches!(spec.id, CommandId::Cluster | CommandId::ClusterScan)
                     && self.handle.node.is_cluster_for(&self.session)
             }
             // A cluster client asks every node itself, and a pause of one replica is not meant for the cluster.
-            Plan::Remote(Remote::Nodes) => {
+            Plan::Relayed(Relayed::Nodes) => {
                 self.session.follows_redirections() || spec.id == CommandId::Client
             }
             _ => false,
         };
         Ok(if is_local {
-            route(spec, argv, slot, self.caller(), &View { is_proxy: false, ..self.view })
+            route(spec, argv, slot, self.caller(), &View { relays: false, ..self.view })
         } else {
             plan
         })
@@ -70,7 +70,7 @@ impl Connection {
     }
 
     pub(super) fn is_primary_of(&self, slot: SlotId) -> bool {
-        self.proxy.routes().target(slot).is_ok_and(|target| target.node.is_none())
+        self.router.routes().target(slot).is_ok_and(|target| target.node.is_none())
     }
 
     fn redirection_of_write(&self, slot: Option<SlotId>) -> Option<Refusal> {
@@ -81,7 +81,7 @@ impl Connection {
     }
 
     /// The slots of a relayed command on all keys. A cluster client asks one replica per primary, and expects that primary's keys.
-    pub(super) fn listed_slots(&self, command: CommandId) -> SlotMask {
+    pub(crate) fn listed_slots(&self, command: CommandId) -> SlotMask {
         if !self.session.follows_redirections() || !self.handle.has_other_members() {
             return SlotMask::all();
         }

@@ -15,16 +15,16 @@ use carousel_shard::command::OwnedCommand;
 use carousel_shard::replication::progress::Holders;
 use futures::future::{OptionFuture, join, join_all};
 
-use super::blocking::Unserved;
 use super::input::Input;
 use super::serve::Connection;
-use crate::execute::blocking::deadline_ns;
+use crate::blocking::client::Unserved;
+use crate::blocking::wait::deadline_ns;
 use crate::execute::session::syncs_always;
-use crate::execute::{Failure, error_reply, key_slots, reply_of};
+use crate::execute::{Failure, error_reply, reply_of};
 use crate::plan::may_write;
-use crate::remote::{Copies, QuorumCheck, ReplicaPolls};
-use crate::worker::ShardHandle;
-use crate::worker::WrittenSlots;
+use crate::relay::{Copies, QuorumCheck, ReplicaPolls};
+use crate::transaction::footprint::key_slots;
+use crate::worker::{ShardHandle, WrittenSlots};
 
 /// Waits until `wanted` replicas have the slots' current data, on disk if `synced`. Stops early if a slot changes its
 /// primary. Keeps their number in `count`, which stays unchanged if this node is the primary of none of the slots.
@@ -78,13 +78,13 @@ pub(super) type ReplicasWanted = (bool, usize, u64);
 impl Connection {
     /// Remembers for `WAIT` that a write to one slot, or with `None` to any, is about to be relayed.
     #[inline]
-    pub(super) fn note_relayed_write(&mut self, slot: Option<SlotId>) {
+    pub(crate) fn note_relayed_write(&mut self, slot: Option<SlotId>) {
         self.written.note_relayed(&self.handle.node, slot, self.session.write_quorum);
     }
 
     /// Refuses a relayed write if older nodes would ignore the connection's W. It may have chosen that before it began to relay.
     #[cold]
-    pub(super) fn admit_write_quorum(&mut self, spec: &CommandSpec) -> Result<(), Refusal> {
+    pub(crate) fn admit_write_quorum(&mut self, spec: &CommandSpec) -> Result<(), Refusal> {
         if !may_write(spec) && spec.id != CommandId::Exec {
             return Ok(());
         }
@@ -93,13 +93,13 @@ impl Connection {
     }
 
     /// Executes a command that reaches its primaries without the relay. If it writes, its reply waits for the connection's W.
-    pub(super) async fn with_write_quorum(
+    pub(crate) async fn with_write_quorum(
         &self,
         command: &OwnedCommand,
         execution: impl Future<Output = Vec<u8>>,
     ) -> Vec<u8> {
         let check =
-            QuorumCheck::begin(&self.proxy, self.session.write_quorum.filter(|_| may_write(command.spec)));
+            QuorumCheck::begin(&self.router, self.session.write_quorum.filter(|_| may_write(command.spec)));
         let reply = execution.await;
         let Some(check) = check.filter(|_| !reply.starts_with(b"-")) else { return reply };
         let mut slots = match command.database.home() {
@@ -122,8 +122,8 @@ impl Connection {
     pub(super) fn replicas_to_wait_for(&self, spec: &CommandSpec, argv: Argv<'_>) -> Option<ReplicasWanted> {
         match replicas_wanted(spec, argv, &self.handle.node)? {
             // Older nodes cannot be asked. `WAIT` then reports what the commit has shown, and `WAITAOF` nothing.
-            _ if self.session.is_proxy()
-                && self.proxy.routes().has_old_peers
+            _ if self.session.relays()
+                && self.router.routes().has_old_peers
                 && spec.id == CommandId::Wait =>
             {
                 None
@@ -157,19 +157,19 @@ impl Connection {
             }
         };
         let is_met = async {
-            if !self.session.is_proxy() || !handle.is_in_cluster() {
+            if !self.session.relays() || !handle.is_in_cluster() {
                 join(sync_here, count_replicas(handle, slots, wanted, is_aof, &count)).await;
                 return;
             }
             let copies = if is_aof { Copies::SyncedReplicas } else { Copies::Replicas };
             let primaries = is_aof.then(|| {
-                self.proxy.await_copies(&slots, Copies::SyncedPrimary, local.into(), |least| {
+                self.router.await_copies(&slots, Copies::SyncedPrimary, local.into(), |least| {
                     is_synced.set(least > 0)
                 })
             });
             join(
                 OptionFuture::from(primaries),
-                self.proxy.await_copies(&slots, copies, wanted, |least| count.set(least)),
+                self.router.await_copies(&slots, copies, wanted, |least| count.set(least)),
             )
             .await;
         };

@@ -16,19 +16,18 @@ use carousel_shard::command::{Caller, OwnedCommand, Scope};
 use carousel_shard::{CommitWait, Consistency, Refusal, Request};
 use futures::FutureExt as _;
 
-use super::multi::is_never_queued;
 use super::outbox::Outbox;
 use super::serve::{Connection, Pause};
 use super::window::{Ahead, Window};
 use super::work::{Task, Work};
+use crate::all_nodes::scope::Scoped;
 use crate::execute::command::Terms;
-use crate::execute::exec::aborted_because;
-use crate::execute::{
-    Executed, Footprint, OVERTAKEN_NS, Transaction, caller, command, error_reply, malformed, script,
-    takes_steps,
-};
-use crate::plan::{CROSS_SLOT, Plan, Rejection, Remote, Target, may_write, plan, uses_database};
-use crate::remote::Scoped;
+use crate::execute::{Executed, caller, command, error_reply, malformed, script, takes_steps};
+use crate::plan::{CROSS_SLOT, Plan, Rejection, Relayed, Target, may_write, plan, uses_database};
+use crate::transaction::exec::aborted_because;
+use crate::transaction::footprint::Footprint;
+use crate::transaction::local::{OVERTAKEN_NS, Transaction};
+use crate::transaction::multi::is_never_queued;
 use crate::worker::Waits;
 
 const CROSS_SLOT_HINT: &str = "a client got CROSSSLOT. If its application was written for one Redis, run \
@@ -38,7 +37,7 @@ const NO_SYNC: &str = "(Redis cannot replicate from Carousel. 'cluster-admin exp
                        copies from Redis)";
 
 /// What has become of a request that was not refused.
-pub(super) enum Begun {
+pub(crate) enum Begun {
     /// It has been executed, and its reply is in the batch.
     Replied,
     /// It has been queued or relayed, and is observed when it executes.
@@ -49,14 +48,14 @@ pub(super) enum Begun {
     Behind(fn(&Outbox) -> bool),
 }
 
-pub(super) type Flow = Result<Begun, Refusal>;
+pub(crate) type Flow = Result<Begun, Refusal>;
 
 /// A refusal that is final.
-pub(super) fn refused(text: impl Into<String>) -> Flow {
+pub(crate) fn refused(text: impl Into<String>) -> Flow {
     Err(Refusal::Answer(text.into()))
 }
 
-pub(super) fn later(task: Task) -> Flow {
+pub(crate) fn later(task: Task) -> Flow {
     Ok(Begun::Task(Box::new(task)))
 }
 
@@ -129,10 +128,10 @@ impl Connection {
         } else {
             plan
         };
-        if !self.database.is_sharded() && !self.session.is_proxy() && uses_database(spec, slot) {
+        if !self.database.is_sharded() && !self.session.relays() && uses_database(spec, slot) {
             return self.run_unsharded_on_client_port(spec, slot, argv);
         }
-        if self.handle.is_in_cluster() && !self.session.is_proxy() && may_write(spec) {
+        if self.handle.is_in_cluster() && !self.session.relays() && may_write(spec) {
             self.written.note(slot);
         }
         match plan {
@@ -156,7 +155,7 @@ impl Connection {
         if self.lacks_map {
             self.await_map(now, plan, spec)?;
         }
-        if self.session.write_quorum.is_some() && self.session.is_proxy() {
+        if self.session.write_quorum.is_some() && self.session.relays() {
             self.admit_write_quorum(spec)?;
         }
         if spec.id == CommandId::Debug
@@ -166,12 +165,12 @@ impl Connection {
             return refused(text);
         }
         match plan {
-            Plan::Session | Plan::Report | Plan::Control | Plan::Remote(Remote::Nodes)
+            Plan::Session | Plan::Report | Plan::Control | Plan::Relayed(Relayed::Nodes)
                 if let Some(scoped) = self.scoped(spec, argv) =>
             {
                 later(Task::Scoped(scoped))
             }
-            Plan::Remote(remote) => self.run_remote(now, remote, spec, argv),
+            Plan::Relayed(relayed) => self.run_relayed(now, relayed, spec, argv),
             Plan::Session | Plan::Transaction if let Some(behind) = self.behind_relayed(spec, argv) => {
                 Ok(behind)
             }
@@ -215,7 +214,7 @@ impl Connection {
             {
                 Err(redirection)
             }
-            Plan::AnySlot(_) => later(Task::Remote(Remote::Batch)),
+            Plan::AnySlot(_) => later(Task::Relayed(Relayed::Batch)),
             Plan::EachShard(target) => later(Task::EachShard(target)),
             Plan::Migrate => later(Task::Migrate),
             Plan::Report => later(Task::Report),
@@ -225,7 +224,7 @@ impl Connection {
 
     /// How the command covers the cluster, if `server-scope` makes it.
     #[inline]
-    pub(super) fn scoped(&self, spec: &CommandSpec, argv: Argv<'_>) -> Option<Scoped> {
+    pub(crate) fn scoped(&self, spec: &CommandSpec, argv: Argv<'_>) -> Option<Scoped> {
         Scoped::of(spec, argv, &self.session, &self.handle.node)
     }
 
@@ -362,7 +361,7 @@ impl Connection {
     }
 
     /// A command that needs only the connection and what the node publishes.
-    pub(super) fn run_in_session(&mut self, now: Now, spec: &'static CommandSpec, argv: Argv<'_>) -> Flow {
+    pub(crate) fn run_in_session(&mut self, now: Now, spec: &'static CommandSpec, argv: Argv<'_>) -> Flow {
         if matches!(spec.id, CommandId::Wait | CommandId::WaitAof)
             && let Some(wanted) = self.replicas_to_wait_for(spec, argv)
         {
@@ -405,35 +404,35 @@ impl Connection {
     }
 
     #[inline]
-    pub(super) fn caller(&self) -> Caller {
+    pub(crate) fn caller(&self) -> Caller {
         let caller = caller(&self.handle, &self.session);
-        if self.session.is_proxy() { Caller { database: self.database, ..caller } } else { caller }
+        if self.session.relays() { Caller { database: self.database, ..caller } } else { caller }
     }
 
     /// A copy of a request that outlives the batch.
-    pub(super) fn owned(&self, spec: &'static CommandSpec, argv: Argv<'_>) -> OwnedCommand {
+    pub(crate) fn owned(&self, spec: &'static CommandSpec, argv: Argv<'_>) -> OwnedCommand {
         OwnedCommand::of_caller(self.caller(), spec, argv)
     }
 
     /// Appends a reply that waits for nothing.
-    pub(super) fn reply(&mut self, write: impl FnOnce(&mut ReplyWriter<'_>)) -> Flow {
+    pub(crate) fn reply(&mut self, write: impl FnOnce(&mut ReplyWriter<'_>)) -> Flow {
         write(&mut ReplyWriter::new(&mut self.batch.out, self.session.version));
         Ok(Begun::Replied)
     }
 
     /// Replies with an error that counts as a failed command, not a rejected one.
-    pub(super) fn fail(&mut self, text: &str) -> Flow {
+    pub(crate) fn fail(&mut self, text: &str) -> Flow {
         self.reply(|out| out.error(text))
     }
 
-    pub(super) fn reply_with(&mut self, (reply, waits): Executed, writes: bool) -> Flow {
+    pub(crate) fn reply_with(&mut self, (reply, waits): Executed, writes: bool) -> Flow {
         let start = self.batch.out.len();
         self.batch.out.extend_from_slice(&reply);
         Ok(self.replied(waits, writes, start))
     }
 
     /// Makes the reply from `start` on wait for `waits`. A write also waits for the connection's own W.
-    pub(super) fn replied(&mut self, waits: Waits, writes: bool, start: usize) -> Begun {
+    pub(crate) fn replied(&mut self, waits: Waits, writes: bool, start: usize) -> Begun {
         let write_quorum = self.session.write_quorum.filter(|_| writes);
         waits
             .into_iter()
@@ -449,7 +448,7 @@ impl Connection {
 
     /// Answers an error without having executed anything.
     #[cold]
-    pub(super) fn refuse(&mut self, entry: EntryId, refusal: Refusal) {
+    pub(crate) fn refuse(&mut self, entry: EntryId, refusal: Refusal) {
         (self.entry, self.parked_since) = (Some(entry), None);
         self.meter.exclude_last();
         self.put_error(Some(entry), &error_reply(&refusal.into_text_for(self.session.is_tls)));

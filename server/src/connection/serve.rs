@@ -28,14 +28,14 @@ use super::dismissal::{self, unless_dismissed};
 use super::flush::FlushMemory;
 use super::input::Input;
 use super::meter::Meter;
-use super::multi::Multi;
 use super::outbox::Outbox;
 use super::window::{Window, WindowEnd};
 use super::work::Work;
 use crate::execute::observe::Observer;
 use crate::execute::view;
 use crate::plan::View;
-use crate::remote::Proxy;
+use crate::relay::Router;
+use crate::transaction::multi::Multi;
 use crate::worker::{Arrival, Placement, ShardHandle, WrittenSlots};
 
 /// Why a batch ended before its input did.
@@ -60,14 +60,14 @@ pub(super) enum Pause {
 /// The event loop cannot take its socket.
 pub fn serve(
     handle: Rc<ShardHandle>,
-    proxy: Rc<Proxy>,
+    router: Rc<Router>,
     arrival: Arrival,
 ) -> std::io::Result<impl Future<Output = ()>> {
     // An idle client costs the size of this future. As arguments of an `async fn`, the stream and the session would be in it twice.
     let Arrival { stream, session, place, input, written, placement } = arrival;
     let stream = stream.adopt()?;
     let (mut connection, socket) = (
-        Connection { input, written, placement, ..Connection::new(handle, proxy, session) },
+        Connection { input, written, placement, ..Connection::new(handle, router, session) },
         stream.as_fd().as_raw_fd(),
     );
     let (reader, mut writer) = stream.split();
@@ -159,31 +159,31 @@ fn parser_limits(handle: &ShardHandle) -> Limits {
     Limits { bulk_bytes_max: handle.settings().bulk_bytes_max, ..Limits::default() }
 }
 
-pub(super) struct Connection {
-    pub(super) handle: Rc<ShardHandle>,
-    pub(super) proxy: Rc<Proxy>,
+pub(crate) struct Connection {
+    pub(crate) handle: Rc<ShardHandle>,
+    pub(crate) router: Rc<Router>,
     /// The node as of the current window of requests.
-    pub(super) view: View,
-    pub(super) session: Session,
+    pub(crate) view: View,
+    pub(crate) session: Session,
     /// The session's database, with its home if it is unsharded, as of the current window.
-    pub(super) database: Database,
+    pub(crate) database: Database,
     /// The version of the map that it is from, and whether the node was loading.
     pub(super) routed_version: Option<(u64, bool)>,
     /// The state of that map, while it changes the mode of some databases.
     pub(super) mode_change: Option<Arc<ClusterState>>,
     /// The version of the last such state at which no request was being relayed.
     pub(super) drained_version: u64,
-    pub(super) multi: Multi,
-    pub(super) input: Vec<u8>,
+    pub(crate) multi: Multi,
+    pub(crate) input: Vec<u8>,
     /// Bytes of `input` that are consumed.
-    pub(super) done: usize,
+    pub(crate) done: usize,
     /// Size of the next read. It grows for a client that fills the buffer, to save reads.
     read_size: usize,
     /// Taken out while a batch is run.
     parsing: Option<Box<(RequestParser, Window)>>,
-    pub(super) batch: Batch,
-    pub(super) outbox: Rc<Outbox>,
-    pub(super) observer: Observer,
+    pub(crate) batch: Batch,
+    pub(crate) outbox: Rc<Outbox>,
+    pub(crate) observer: Observer,
     pub(super) meter: Meter,
     /// No hook applies to requests: see [`Self::refresh_hooks`].
     pub(super) is_plain: bool,
@@ -197,10 +197,10 @@ pub(super) struct Connection {
     /// The node has restarted, and its map may be old.
     pub(super) lacks_map: bool,
     /// When the processing of the last read began, monotonic.
-    pub(super) input_since_ns: Option<u64>,
+    pub(crate) input_since_ns: Option<u64>,
     /// Its last batch has published to other nodes.
     pub(super) is_publisher: bool,
-    pub(super) copy_reads: CopyReads,
+    pub(crate) copy_reads: CopyReads,
     /// For `WAIT`, in a cluster.
     pub(super) written: WrittenSlots,
     pub(super) placement: Placement,
@@ -209,14 +209,14 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    fn new(handle: Rc<ShardHandle>, proxy: Rc<Proxy>, session: Session) -> Self {
+    fn new(handle: Rc<ShardHandle>, router: Rc<Router>, session: Session) -> Self {
         let parser = RequestParser::new(parser_limits(&handle));
         Self {
             view: view(&handle),
             outbox: Rc::new(Outbox::new(handle.clone(), Arc::clone(&session.client))),
             observer: Observer::of(&session),
             handle,
-            proxy,
+            router,
             database: session.database,
             routed_version: None,
             mode_change: None,
@@ -383,7 +383,7 @@ impl Connection {
             }
             // The one slot of an unsharded database is in the cache anyway.
             let is_direct = |home| window.len() > 1 && self.direct_shard(home).is_some();
-            if !self.session.is_proxy() || self.database.home().is_some_and(is_direct) {
+            if !self.session.relays() || self.database.home().is_some_and(is_direct) {
                 window.prefetch(input, &self.handle, self.database);
             }
             for n in 0..window.len() {

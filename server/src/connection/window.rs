@@ -36,11 +36,11 @@ pub(super) struct Ahead {
     /// Where in the input it starts.
     start: usize,
     /// Where the next one starts.
-    pub(super) end: usize,
+    pub(crate) end: usize,
     /// Its row of the command table.
-    pub(super) spec: Option<&'static CommandSpec>,
+    pub(crate) spec: Option<&'static CommandSpec>,
     /// The slot of its first key.
-    pub(super) slot: Option<SlotId>,
+    pub(crate) slot: Option<SlotId>,
     source: Source,
 }
 
@@ -56,7 +56,7 @@ enum Source {
 
 impl Ahead {
     /// Its length.
-    pub(super) fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.end - self.start
     }
 }
@@ -149,14 +149,14 @@ impl Window {
 
     /// Discards the executed requests, and keeps the partly parsed one.
     #[inline]
-    pub(super) fn end(&mut self) {
+    pub(crate) fn end(&mut self) {
         self.args[..self.requests.len()].iter_mut().for_each(reuse);
         self.requests.clear();
         self.translated.clear();
     }
 
     /// The arguments of the partly parsed request.
-    pub(super) fn begun(&mut self) -> &mut Vec<ArgRange> {
+    pub(crate) fn begun(&mut self) -> &mut Vec<ArgRange> {
         &mut self.args[self.begun]
     }
 
@@ -167,7 +167,7 @@ impl Window {
     }
 
     /// Number of requests.
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.requests.len()
     }
 
@@ -179,7 +179,7 @@ impl Window {
 
     /// Request `n` and its arguments.
     #[inline]
-    pub(super) fn get<'a>(
+    pub(crate) fn get<'a>(
         &'a self,
         parser: &'a RequestParser,
         input: &'a [u8],

@@ -14,30 +14,30 @@ use carousel_shard::Refusal;
 use carousel_shard::command::{OwnedCommand, Scope};
 use futures::future::LocalBoxFuture;
 
-use super::blocking::Answer;
 use super::direct::Running;
 use super::input::Input;
 use super::outbox::Outbox;
-use super::remote_exec::Part;
 use super::replicas::ReplicasWanted;
 use super::serve::Connection;
-use crate::execute::blocking::Wait;
+use crate::all_nodes::scope::Scoped;
+use crate::blocking::client::Answer;
+use crate::blocking::wait::Wait;
 use crate::execute::command::{execute_at_owner, execute_locked};
-use crate::execute::exec::{Exec, refusal_of_exec};
 use crate::execute::observe::{Observer, seen};
 use crate::execute::{Executed, Failure, debug, each_shard, migrate, reply_of};
-use crate::plan::{Plan, Remote, Target, is_script, may_write};
-use crate::remote::Scoped;
+use crate::plan::{Plan, Relayed, Target, is_script, may_write};
+use crate::transaction::exec::{Exec, refusal_of_exec};
+use crate::transaction::relayed_exec::Part;
 use crate::worker::{Stopped, Waits};
 
 pub(super) struct Work {
-    pub(super) command: OwnedCommand,
-    pub(super) task: Task,
+    pub(crate) command: OwnedCommand,
+    pub(crate) task: Task,
     /// The time that it has taken in its batch.
     pub(super) spent_ns: u64,
 }
 
-pub(super) enum Task {
+pub(crate) enum Task {
     /// A command that waits for locks, or runs in steps.
     Locked,
     /// In a cluster, a slow command on another thread's shard.
@@ -57,15 +57,15 @@ pub(super) enum Task {
     Migrate,
     Control(ControlRequest),
     Replicas(ReplicasWanted),
-    Remote(Remote),
-    RemoteExec(Vec<Part>, (Reach, Traits)),
+    Relayed(Relayed),
+    RelayedExec(Vec<Part>, (Reach, Traits)),
 }
 
 impl Task {
     /// Whether it begins only after the commits of earlier requests. Relayed ones could otherwise be sent again behind it, and an
     /// operator's command should find the writes in the log.
     fn follows_commits(&self) -> bool {
-        use Task::{Control, Debug, Migrate, RemoteExec, Replicas, Report};
+        use Task::{Control, Debug, Migrate, RelayedExec, Replicas, Report};
         matches!(
             self,
             Report
@@ -74,8 +74,8 @@ impl Task {
                 | Migrate
                 | Control(_)
                 | Replicas(_)
-                | Self::Remote(_)
-                | RemoteExec(..)
+                | Self::Relayed(_)
+                | RelayedExec(..)
         )
     }
 }
@@ -104,7 +104,7 @@ impl Connection {
         }
         let writes = may_write(command.spec)
             || matches!(&task, Task::Exec(exec) if exec.commands().any(|one| may_write(one.spec)));
-        if self.session.is_proxy() && (writes || matches!(task, Task::RemoteExec(..))) {
+        if self.session.relays() && (writes || matches!(task, Task::RelayedExec(..))) {
             // Only a blocking command is sure to stay with its keys.
             match task {
                 Task::Block(..) => {
@@ -206,13 +206,13 @@ impl Connection {
                 timed(alone(each_shard::execute(handle, caller, command, target).await?))
             }
             Task::Scoped(scoped) => (
-                alone(Box::pin(self.proxy.execute_scoped(scoped, command, &mut self.session, false)).await),
+                alone(Box::pin(self.router.execute_scoped(scoped, command, &mut self.session, false)).await),
                 0,
             ),
             Task::Debug => {
-                let relay = async |commands: Vec<_>| self.proxy.execute_all(commands.into_iter()).await;
+                let relay = async |commands: Vec<_>| self.router.execute_all(commands.into_iter()).await;
                 timed(alone(
-                    debug::execute(handle, caller, command, self.session.is_proxy().then_some(relay)).await?,
+                    debug::execute(handle, caller, command, self.session.relays().then_some(relay)).await?,
                 ))
             }
             Task::Migrate => {
@@ -221,8 +221,8 @@ impl Connection {
             Task::Control(request) => (alone(self.ask_control(request).await?), 0),
             Task::Replicas(wanted) => (alone(self.wait_for_replicas(command, wanted, input).await?), 0),
             Task::Report => timed(alone(self.execute_apart(command, Plan::Report).await)),
-            Task::Remote(remote) => timed(alone(self.execute_apart(command, Plan::Remote(remote)).await)),
-            Task::RemoteExec(queued, described) => {
+            Task::Relayed(relayed) => timed(alone(self.execute_apart(command, Plan::Relayed(relayed)).await)),
+            Task::RelayedExec(queued, described) => {
                 timed(alone(Box::pin(self.exec_in_parts(command, queued, described, input)).await))
             }
         };

@@ -10,12 +10,12 @@ use carousel_shard::command::{Caller, OwnedCommand, Scope};
 use carousel_shard::receipts::Stamp;
 use carousel_shard::{CommitWait, Consistency, Refusal, Request};
 
-use super::footprint::Footprint;
 use super::observe::{Seen, note_flush};
-use super::search::may_search;
-use super::transaction::{Transaction, is_brief};
-use super::{Executed, Failure, Parking, copy};
+use super::{Executed, Failure, copy};
 use crate::plan::{is_script, may_write};
+use crate::search::in_transaction::may_search;
+use crate::transaction::footprint::Footprint;
+use crate::transaction::local::{Parking, Transaction, is_brief};
 use crate::worker::{ShardGuard, ShardHandle, waits_on};
 
 /// What a command must respect, beside the state of its slot.

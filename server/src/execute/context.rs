@@ -5,15 +5,15 @@ use std::rc::Rc;
 use carousel_protocol::SlotId;
 use carousel_shard::command::Caller;
 
-use super::copies::Copies;
-use super::messages::Collected;
 use super::observe::Observer;
-use super::transaction::Transaction;
+use crate::pubsub::collected::Collected;
+use crate::transaction::copies::Copies;
+use crate::transaction::local::Transaction;
 use crate::worker::{ShardHandle, Waits};
 
 /// The keys that they run on.
 #[expect(clippy::large_enum_variant, reason = "its context is boxed")]
-pub(super) enum Keyspace {
+pub(crate) enum Keyspace {
     Stored(Transaction),
     /// In a transaction across nodes.
     Copied(Box<Copies>),
@@ -21,31 +21,31 @@ pub(super) enum Keyspace {
 
 /// What a script does when it names a slot that it may not use, before anything visible has happened.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Restart {
+pub(crate) enum Restart {
     /// The command gets an error.
     Never,
     /// If it has declared no key, it stops and starts again on that slot.
     OnSlot,
-    /// It stops, so that its proxy can run it over several slots.
-    ByProxy,
+    /// It stops, so that its client's node can run it over several slots.
+    ByRelay,
 }
 
 /// It is always boxed, because at most 1 KiB can be moved to a script's stack.
-pub(super) struct Context {
-    pub(super) handle: Rc<ShardHandle>,
-    pub(super) caller: Caller,
-    pub(super) observer: Observer,
-    pub(super) keyspace: Keyspace,
+pub(crate) struct Context {
+    pub(crate) handle: Rc<ShardHandle>,
+    pub(crate) caller: Caller,
+    pub(crate) observer: Observer,
+    pub(crate) keyspace: Keyspace,
     pub(super) restart: Restart,
     /// A command has written or published.
-    pub(super) has_effects: bool,
+    pub(crate) has_effects: bool,
     /// A script has stopped, and is to [start again](Restart).
     pub(super) restarts_on: Option<SlotId>,
-    pub(super) messages: Collected,
+    pub(crate) messages: Collected,
 }
 
 impl Context {
-    pub(super) fn new(
+    pub(crate) fn new(
         handle: &Rc<ShardHandle>,
         (caller, observer): (Caller, &Observer),
         keyspace: Keyspace,
@@ -66,7 +66,7 @@ impl Context {
 
     /// The transaction on stored keys, for the next command.
     #[inline]
-    pub(super) fn transaction(&mut self) -> &mut Transaction {
+    pub(crate) fn transaction(&mut self) -> &mut Transaction {
         let Keyspace::Stored(transaction) = &mut self.keyspace else {
             unreachable!("copies need no transaction")
         };
@@ -76,13 +76,13 @@ impl Context {
 
     /// Whether the result will be discarded.
     #[inline]
-    pub(super) fn is_stopped(&self) -> bool {
+    pub(crate) fn is_stopped(&self) -> bool {
         self.restarts_on.is_some()
             || matches!(&self.keyspace, Keyspace::Copied(copies) if copies.workspace.is_stopped())
     }
 
     /// Ends the transaction, and returns what its reply waits for.
-    pub(super) fn finish(self) -> Waits {
+    pub(crate) fn finish(self) -> Waits {
         if let Keyspace::Stored(transaction) = self.keyspace { transaction.finish() } else { Waits::new() }
     }
 }

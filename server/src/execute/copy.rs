@@ -19,8 +19,9 @@ use carousel_shard::route::TRY_AGAIN;
 use carousel_shard::{Refusal, Shard};
 use carousel_store::{EntryRef, KeyHasher};
 
-use super::footprint::Need;
-use super::{Transaction, reply_of};
+use super::reply_of;
+use crate::transaction::footprint::Need;
+use crate::transaction::local::Transaction;
 
 /// Whether the key is big enough to be copied in steps.
 pub(crate) fn takes_steps(core: &Shard, database: Database, key: &[u8]) -> bool {
@@ -35,7 +36,7 @@ fn entry_of<'t>(core: &'t Shard, slot: SlotId, database: Database, key: &[u8]) -
 }
 
 /// Executes a command that copies a key that [`takes_steps`], and returns its reply.
-pub(super) async fn in_steps(transaction: &mut Transaction, command: &OwnedCommand) -> Vec<u8> {
+pub(crate) async fn in_steps(transaction: &mut Transaction, command: &OwnedCommand) -> Vec<u8> {
     transaction.prepare_to_wait();
     let mut partial = None;
     copy(transaction, command, &mut partial).await.unwrap_or_else(|refusal| {

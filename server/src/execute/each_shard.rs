@@ -14,8 +14,10 @@ use carousel_shard::command::{Caller, OwnedCommand};
 use carousel_shard::{Refusal, Shard};
 use futures::future::{join_all, select};
 
-use super::{Failure, Footprint, Transaction, reply_of};
+use super::{Failure, reply_of};
 use crate::plan::Target;
+use crate::transaction::footprint::Footprint;
+use crate::transaction::local::Transaction;
 use crate::worker::{LogSpace, ShardHandle, waits_on};
 
 /// Executes a command whose plan is `EachShard`.
@@ -108,14 +110,14 @@ pub(crate) async fn publish_metrics(handle: &Rc<ShardHandle>) {
 }
 
 /// One shard's reply to a command on all keys.
-pub(super) struct Part {
+pub(crate) struct Part {
     reply: Vec<u8>,
     /// If any shard's reply will do: the shard's number of keys in the database, and a random number.
     weight: (usize, u64),
 }
 
 impl Part {
-    pub(super) fn new(core: &mut Shard, command: &OwnedCommand, reply: Vec<u8>) -> Self {
+    pub(crate) fn new(core: &mut Shard, command: &OwnedCommand, reply: Vec<u8>) -> Self {
         if command.spec.merge != Merge::Any {
             return Self { reply, weight: (0, 0) };
         }
@@ -130,7 +132,7 @@ impl Part {
 }
 
 /// Merges the replies of all shards. If any will do, picks a random one, weighted by the shards' numbers of keys.
-pub(super) fn merge(spec: &CommandSpec, version: Version, mut parts: Vec<Part>) -> Vec<u8> {
+pub(crate) fn merge(spec: &CommandSpec, version: Version, mut parts: Vec<Part>) -> Vec<u8> {
     if spec.merge == Merge::Any {
         let first = draw(parts[0].weight.1, || parts.iter().map(|part| part.weight.0));
         parts.rotate_left(first.unwrap_or(0));

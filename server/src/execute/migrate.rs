@@ -18,10 +18,10 @@ use carousel_shard::command::{Caller, OwnedCommand};
 use carousel_shard::route::TRY_AGAIN;
 use carousel_store::rdb::Seal;
 
-use super::footprint::Footprint;
 use super::migrate_target::{PollGone, Target, TargetError, Timeouts};
-use super::transaction::Transaction;
 use super::{Executed, Failure, error_reply, reply_of};
+use crate::transaction::footprint::Footprint;
+use crate::transaction::local::Transaction;
 use crate::worker::{ShardHandle, Waits};
 
 /// Most keys that are sent before their replies are read. Enough to hide the round trip, and few enough that the unread
@@ -66,7 +66,7 @@ pub(crate) async fn execute(
 }
 
 /// Executes a `MIGRATE` of a transaction that has the slots of its keys.
-pub(super) async fn execute_within(
+pub(crate) async fn execute_within(
     transaction: &mut Transaction,
     command: &OwnedCommand,
     client: &mut PollGone<'_>,

@@ -4,35 +4,23 @@
 //! | module | job |
 //! |---|---|
 //! | [`command`] | one command, under its shard's mutex |
-//! | [`exec`], [`script`] | `EXEC` and scripts, in a [`context`] |
-//! | [`transaction`] | makes them atomic, and commands on several shards too |
-//! | [`copies`] | the keys of a transaction across nodes |
-//! | [`blocking`] | commands that wait for a key |
-//! | [`messages`] | what relayed transactions and scripts publish |
-//! | [`search`] | the queries of transactions and scripts |
+//! | [`script`] | scripts, in a [`context`] that `EXEC` uses too |
 //! | [`session`] | commands without keys |
 //! | [`observe`] | statistics, the slow log, `MONITOR`, tracking and the ACL log |
 
-pub(crate) mod blocking;
 pub(crate) mod command;
-mod context;
-pub(crate) mod copies;
-mod copy;
+pub(crate) mod context;
+pub(crate) mod copy;
 mod coroutine;
 pub(crate) mod databases;
 pub(crate) mod debug;
 pub(crate) mod each_shard;
-pub(crate) mod exec;
-mod footprint;
 pub(crate) mod malformed;
-pub(crate) mod messages;
 pub(crate) mod migrate;
-mod migrate_target;
+pub(crate) mod migrate_target;
 pub(crate) mod observe;
 pub(crate) mod script;
-pub(crate) mod search;
 pub(crate) mod session;
-mod transaction;
 
 use carousel_node::clients::session::Session;
 use carousel_protocol::resp::{ReplyWriter, Version};
@@ -40,8 +28,6 @@ use carousel_shard::Refusal;
 use carousel_shard::command::Caller;
 
 pub(crate) use self::copy::takes_steps;
-pub(crate) use self::footprint::{Footprint, key_slots};
-pub(crate) use self::transaction::{OVERTAKEN_NS, Parking, Transaction};
 use crate::plan::View;
 use crate::worker::{ShardHandle, Stopped, Waits};
 
@@ -99,7 +85,7 @@ pub(crate) fn view(handle: &ShardHandle) -> View {
         may_cross_slots: handle.may_cross_slots(),
         is_loading: handle.is_node_loading(),
         is_busy: handle.node.scripts.running.is_busy(),
-        is_proxy: false,
+        relays: false,
     }
 }
 

@@ -1,7 +1,7 @@
 //! The planner: decides whether a command may run, and where. It is a pure function of the command and a [`View`].
 
 mod mode_change;
-mod remote;
+mod relayed;
 
 use carousel_acl::Account;
 use carousel_commands::data::exec::named_destination;
@@ -16,7 +16,7 @@ use carousel_protocol::{Database, ShardId, SlotId, key_slot};
 use carousel_shard::command::{Caller, OwnedCommand, Scope};
 
 pub(crate) use self::mode_change::{holds_requests, waits_for_mode};
-pub(crate) use self::remote::Remote;
+pub(crate) use self::relayed::Relayed;
 
 pub(crate) const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
 
@@ -32,7 +32,7 @@ pub(crate) struct View {
     /// A script has run for longer than `busy-reply-threshold`.
     pub(crate) is_busy: bool,
     /// The request is carried to the primaries of its slots instead of being redirected. It may cross slots.
-    pub(crate) is_proxy: bool,
+    pub(crate) relays: bool,
 }
 
 /// How a command is executed.
@@ -63,7 +63,7 @@ pub(crate) enum Plan {
     /// The control thread answers it.
     Control,
     /// It may need other nodes.
-    Remote(Remote),
+    Relayed(Relayed),
     /// `MULTI`, `EXEC`, `DISCARD`, `WATCH` or `UNWATCH`.
     Transaction,
 }
@@ -190,11 +190,11 @@ pub(crate) fn route(
             place(route_sharded(spec, argv, slot, caller.only_shard, view), spec, argv, caller.database, view)
         }),
     };
-    if view.is_proxy && named_destination(spec, argv).is_some() {
+    if view.relays && named_destination(spec, argv).is_some() {
         // Its slots depend on the mode of the other database too.
-        Plan::Remote(Remote::Atomic)
-    } else if view.is_proxy {
-        remote::route(here, spec, argv, caller.database).map_or(here, Plan::Remote)
+        Plan::Relayed(Relayed::Atomic)
+    } else if view.relays {
+        relayed::route(here, spec, argv, caller.database).map_or(here, Plan::Relayed)
     } else {
         here
     }
@@ -246,7 +246,7 @@ fn route_other(
         Place::Connection if is_debug_on_all_keys(spec, argv) => Plan::Debug,
         Place::Connection if is_report(spec, argv) => Plan::Report,
         Place::Connection => Plan::Session,
-        Place::Control if spec.id.group() == Group::Search => Plan::Remote(Remote::Search),
+        Place::Control if spec.id.group() == Group::Search => Plan::Relayed(Relayed::Search),
         Place::Control => Plan::Control,
         Place::Transaction => Plan::Transaction,
         Place::Slot => {
@@ -427,7 +427,7 @@ mod tests {
             may_cross_slots: true,
             is_loading: false,
             is_busy: false,
-            is_proxy: false,
+            relays: false,
         }
     }
 

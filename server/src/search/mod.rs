@@ -1,9 +1,12 @@
 //! The `FT.*` commands that read an index. A [`Reader`] gets the parts of its result from the primaries, or inside a transaction from the
 //! shard that the transaction is on.
 //!
-//! [`crate::remote`] has the calls to the primaries and the commands that change an index. [`crate::worker`] keeps the indexes current.
+//! [`crate::relay`] has the calls to the primaries and the commands that change an index. [`crate::worker`] keeps the indexes current.
 
+pub(crate) mod calls;
 mod dialect;
+pub(crate) mod in_transaction;
+pub(crate) mod indexing;
 mod queries;
 
 use std::rc::Rc;
@@ -20,7 +23,8 @@ use carousel_search::{Definition, Error, Pace, Part, Request, Task};
 use carousel_shard::command::{Caller, OwnedCommand};
 use futures::future::LocalBoxFuture;
 
-use crate::worker::{HeldSlot, SearchHost, ShardHandle};
+use self::indexing::{HeldSlot, SearchHost};
+use crate::worker::ShardHandle;
 
 /// An index, the command that reads it, and the monotonic time at which that is late.
 pub(crate) type Asked<'a> = (&'a Arc<Definition>, &'a OwnedCommand, u64);

@@ -57,7 +57,7 @@ impl Backlog {
 }
 
 /// A job's permission to work for a moment. Dropping it charges the job with the processor time that the thread has used.
-pub(super) struct Slice<'a> {
+pub(crate) struct Slice<'a> {
     handle: &'a ShardHandle,
     job: Job,
     demand: Demand,
@@ -82,7 +82,7 @@ impl Slice<'_> {
     }
 
     /// Waits for something. The job is not charged for what the thread does meanwhile.
-    pub(super) async fn suspend(&self, wait: impl Future<Output = ()>) {
+    pub(crate) async fn suspend(&self, wait: impl Future<Output = ()>) {
         let before_ns = self.handle.processor_ns();
         wait.await;
         self.from_ns.update(|from_ns| from_ns + self.handle.processor_ns() - before_ns);
@@ -97,7 +97,7 @@ impl Drop for Slice<'_> {
 
 impl ShardHandle {
     /// Waits for a job's next slice. The requests that have arrived are served first.
-    pub(super) async fn slice(&self, job: Job, demand: Demand) -> Slice<'_> {
+    pub(crate) async fn slice(&self, job: Job, demand: Demand) -> Slice<'_> {
         self.release_mutex();
         let foreground_ns = |ran_ns: u64| ran_ns.saturating_sub(self.metrics.background_ns.get());
         let before_ns = foreground_ns(self.processor_ns());

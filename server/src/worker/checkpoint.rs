@@ -78,7 +78,7 @@ struct Progress {
 }
 
 /// Takes the checkpoint.
-pub(super) async fn take(handle: Rc<ShardHandle>, request: CheckpointRequest) {
+pub(crate) async fn take(handle: Rc<ShardHandle>, request: CheckpointRequest) {
     let CheckpointRequest { place, waiting, prepared, mut stages } = request;
     let retention = match &place {
         CheckpointPlace::Log { retention, .. } => Some(*retention),

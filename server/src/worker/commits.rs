@@ -52,7 +52,7 @@ pub(super) struct CommitWaiters(Box<[RefCell<Vec<Waiter>>]>);
 type Waiter = (CommitWait, Waker);
 
 impl CommitWaiters {
-    pub(super) fn new(shard_count: usize) -> Self {
+    pub(crate) fn new(shard_count: usize) -> Self {
         Self((0..shard_count).map(|_| RefCell::default()).collect())
     }
 

@@ -47,7 +47,7 @@ pub(super) struct Gathering {
 }
 
 impl Gathering {
-    pub(super) fn new(shard_count: usize) -> Self {
+    pub(crate) fn new(shard_count: usize) -> Self {
         let mut threads: Box<[_]> = (0..shard_count as u16).map(ShardId).collect();
         threads.sort_by_key(|thread| thread.0 % LANE_SHARDS);
         let mut ranks: Box<[_]> = (0..shard_count).collect();

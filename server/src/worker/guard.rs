@@ -91,7 +91,7 @@ impl<'a> ShardGuard<'a> {
     }
 
     /// Queues work for the shard's own thread. It never runs under this guard.
-    pub(super) fn post(&self, work: impl FnOnce(&Rc<ShardHandle>) + Send + 'static) {
+    pub(crate) fn post(&self, work: impl FnOnce(&Rc<ShardHandle>) + Send + 'static) {
         self.handle.mailboxes[self.id.index()].send(Message::Work(Box::new(work)));
     }
 
@@ -150,7 +150,7 @@ impl Drop for KeptShard {
 pub(super) struct BusyShards(Box<[Cell<bool>]>);
 
 impl BusyShards {
-    pub(super) fn new(shard_count: usize) -> Self {
+    pub(crate) fn new(shard_count: usize) -> Self {
         Self(vec![Cell::new(false); shard_count].into())
     }
 

@@ -68,7 +68,7 @@ pub(super) struct LaneTasks {
 }
 
 impl SharedLane {
-    pub(super) fn new(first: ShardId) -> Self {
+    pub(crate) fn new(first: ShardId) -> Self {
         let connections = Lane::new().expect("a starting node has a descriptor for each lane");
         let (dials, heartbeats, helped_ticks, has_deferred_frames, fastest_replica) = Default::default();
         Self {

@@ -51,7 +51,7 @@ pub(super) struct Links {
     /// For the next input of a link.
     spare: Vec<u8>,
     /// Bytes in both directions so far.
-    pub(super) bytes: u64,
+    pub(crate) bytes: u64,
 }
 
 struct End {

@@ -16,7 +16,7 @@ use super::scheduler::{Demand, Job};
 /// A lack of threads or descriptors may pass, so a read is tried in this many ticks.
 const ATTEMPTS: usize = 100;
 
-pub(super) async fn read(handle: Rc<ShardHandle>, asked: LogRead) {
+pub(crate) async fn read(handle: Rc<ShardHandle>, asked: LogRead) {
     // A copy that is being loaded cannot take over its slot, and holds up checkpoints. A surplus is short.
     let (job, demand) = match asked.purpose {
         ReadPurpose::Load(_) | ReadPurpose::Surplus(_) => (Job::Receiving, Demand::URGENT),

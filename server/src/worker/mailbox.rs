@@ -12,7 +12,7 @@ use carousel_runtime::mailbox::Mailbox;
 use carousel_shard::Shard;
 
 use super::states::Phase;
-use super::{Arrival, Message, NodeStatus, ShardHandle, ToProxy, checkpoint};
+use super::{Arrival, Message, NodeStatus, ShardHandle, ToRouter, checkpoint};
 
 /// Handles a shard's messages until it is told to stop. New clients go to `serve`.
 pub(crate) async fn run(handle: Rc<ShardHandle>, mut mailbox: Mailbox<Message>, serve: impl Fn(Arrival)) {
@@ -129,8 +129,8 @@ impl ShardHandle {
                 self.indexes();
                 self.wake_waiting();
             }
-            ToShard::ChangeMode(work, reply) => self.tell_proxy(ToProxy::ChangeMode(work, reply)),
-            ToShard::ProxyLink { hello, stream } => self.tell_proxy(ToProxy::Link(hello, stream)),
+            ToShard::ChangeMode(work, reply) => self.tell_router(ToRouter::ChangeMode(work, reply)),
+            ToShard::ProxyLink { hello, stream } => self.tell_router(ToRouter::Link(hello, stream)),
             ToShard::Lease { version, until_ns } => {
                 self.enter_own().core.control().grant_lease(version, until_ns)
             }

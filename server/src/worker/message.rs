@@ -34,8 +34,8 @@ impl Message {
     }
 }
 
-/// What a shard's worker leaves to the proxy of its thread.
-pub(crate) enum ToProxy {
+/// What a shard's worker leaves to the router of its thread.
+pub(crate) enum ToRouter {
     /// See [`ToShard::ProxyLink`].
     Link(ShardLinkHello, carousel_tls::Socket),
     /// See [`ToShard::ChangeMode`].

@@ -8,8 +8,7 @@
 //! * One task per kind of [background] work: sending and granting bulk data, expiry, freeing, defragmentation, indexing, checkpoints.
 //! * The [lane](lanes) task reads what other nodes send.
 
-mod background;
-mod blocking;
+pub(crate) mod background;
 mod bulk;
 mod checkpoint;
 mod clients;
@@ -19,7 +18,6 @@ mod dozing;
 mod durability;
 mod gathering;
 mod guard;
-mod indexing;
 mod iteration_end;
 pub mod journal;
 mod lanes;
@@ -31,7 +29,7 @@ mod memory;
 mod message;
 pub(crate) mod peer;
 mod publishing;
-mod scheduler;
+pub(crate) mod scheduler;
 mod script_lock;
 mod settings;
 mod signal;
@@ -61,7 +59,6 @@ use carousel_runtime::{clock, current, turns};
 use futures::channel::oneshot;
 use journal::Journal;
 
-pub(crate) use self::blocking::Wakeup;
 pub(crate) use self::clients::Arrival;
 #[cfg(test)]
 pub(crate) use self::commits::outcome_on;
@@ -70,12 +67,11 @@ pub(crate) use self::dozing::control_sender;
 pub(crate) use self::gathering::{Habit, Placement};
 use self::guard::BusyShards;
 pub(crate) use self::guard::{KeptShard, LogSpace, ShardGuard};
-pub(crate) use self::indexing::{HeldSlot, SearchHost};
 use self::iteration_end::IterationEnd;
 pub(crate) use self::lanes::acceptor;
 pub(crate) use self::mailbox::run;
 pub use self::message::Message;
-pub(crate) use self::message::{Publication, ToProxy};
+pub(crate) use self::message::{Publication, ToRouter};
 pub(crate) use self::script_lock::ScriptLock;
 use self::settings::CachedSettings;
 pub use self::states::Cores;
@@ -85,6 +81,7 @@ pub(crate) use self::tasks::{Frozen, either};
 pub(crate) use self::timeouts::{Parked, Since};
 pub(crate) use self::written_slots::WrittenSlots;
 use crate::Now;
+use crate::search::indexing;
 
 /// A shard's thread, as its tasks share it. It has none of the shard's state: a task *enters* a shard to get a guard for that.
 pub struct ShardHandle {
@@ -103,7 +100,7 @@ pub struct ShardHandle {
     impatience: contention::Impatience,
     /// The tasks that wait for the end of a [freeze](Frozen).
     frozen_tasks: RefCell<Vec<Waker>>,
-    indexing: indexing::Indexing,
+    pub(crate) indexing: indexing::Indexing,
     memory: memory::MemoryWork,
     publications: Cell<publishing::Publications>,
     waiting: RefCell<Vec<Waker>>,
@@ -117,13 +114,13 @@ pub struct ShardHandle {
     commit_waiters: commits::CommitWaiters,
     /// Makes the links to other nodes; set once the control thread has one.
     pub(crate) dialer: std::cell::OnceCell<carousel_peer::dial::Dialer>,
-    /// Set when the thread has started its proxy.
-    pub(crate) to_proxy: std::cell::OnceCell<futures::channel::mpsc::UnboundedSender<ToProxy>>,
+    /// Set when the thread has started its router.
+    pub(crate) to_router: std::cell::OnceCell<futures::channel::mpsc::UnboundedSender<ToRouter>>,
     /// Read again at each tick.
     wall_clock: Cell<WallClock>,
     settings: Cell<CachedSettings>,
     node_status: Cell<NodeStatus>,
-    is_running: Cell<bool>,
+    pub(crate) is_running: Cell<bool>,
 }
 
 /// What the control thread has last told this thread about the node. Requests are planned by it, before any shard is entered.
@@ -186,7 +183,7 @@ pub(crate) fn start(context: ShardContext) -> (Rc<ShardHandle>, Mailbox<Message>
         dozing: Default::default(),
         scripts: Default::default(),
         dialer: Default::default(),
-        to_proxy: Default::default(),
+        to_router: Default::default(),
         wall_clock: Cell::new(WallClock::read()),
         settings: Cell::default(),
         is_running: Cell::new(true),
@@ -368,15 +365,16 @@ impl ShardHandle {
         let _ = self.control.send(ToControl::Request { request, reply });
     }
 
-    /// Passes a message to a shard's proxy. Even that shard's own thread uses the mailbox, so the messages of all threads keep their order.
-    pub(crate) fn queue_for_proxy(&self, shard: ShardId, message: ToProxy) {
-        self.mailboxes[shard.index()].send(Message::Work(Box::new(move |handle| handle.tell_proxy(message))));
+    /// Passes a message to a shard's router. Even that shard's own thread uses the mailbox, so the messages of all threads keep their order.
+    pub(crate) fn queue_for_router(&self, shard: ShardId, message: ToRouter) {
+        self.mailboxes[shard.index()]
+            .send(Message::Work(Box::new(move |handle| handle.tell_router(message))));
     }
 
-    fn tell_proxy(&self, message: ToProxy) {
-        if let Some(proxy) = self.to_proxy.get() {
-            // If the proxy is gone, the process is ending.
-            let _ = proxy.unbounded_send(message);
+    fn tell_router(&self, message: ToRouter) {
+        if let Some(router) = self.to_router.get() {
+            // If the router is gone, the process is ending.
+            let _ = router.unbounded_send(message);
         }
     }
 }

@@ -98,7 +98,7 @@ pub(super) fn is_forbidden(shard: &ShardGuard<'_>, node: NodeId, protection: Pro
 
 /// For how long a peer may take no bytes. It is zero until the first review, because an earlier link may have changed the socket.
 #[derive(Default)]
-pub(super) struct Patience(pub(super) Duration);
+pub(super) struct Patience(pub(crate) Duration);
 
 impl Patience {
     /// Gives a busy node more time. It may not read, and the kernel takes a window that stays closed for silence.

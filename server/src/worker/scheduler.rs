@@ -22,7 +22,7 @@ const SHARE_FACTOR: f64 = 0.5;
 
 /// A kind of background work.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Job {
+pub(crate) enum Job {
     Sending,
     Receiving,
     Freeing,
@@ -36,7 +36,7 @@ const JOBS: usize = Job::Indexing as usize + 1;
 
 /// What a job asks for. Shares are fractions of the thread's time.
 #[derive(Clone, Copy, PartialEq, Debug)]
-pub(super) struct Demand {
+pub(crate) struct Demand {
     pub(super) share_min: f64,
     pub(super) share_max: f64,
     /// The length of its slices, if a setting prescribes one.
@@ -51,9 +51,9 @@ impl Demand {
     /// A receiver usually has several senders, and more work per key than they have.
     pub(super) const RECEIVING: Self = Self::at_least(0.06);
     /// The disk fills meanwhile, or one client waits.
-    pub(super) const HURRIED: Self = Self::at_least(0.25);
+    pub(crate) const HURRIED: Self = Self::at_least(0.25);
     /// Writes or memory depend on it. The job never pauses, and takes half of a saturated thread.
-    pub(super) const URGENT: Self = Self::at_least(1.0);
+    pub(crate) const URGENT: Self = Self::at_least(1.0);
 
     /// A backlog of this age is urgent.
     pub(super) const URGENT_BEHIND_NS: u64 = 15_000_000_000;
@@ -83,7 +83,7 @@ impl Demand {
 #[derive(Clone, Copy, Default)]
 pub(super) struct HeapGrowth {
     pub(super) bytes_before: u64,
-    pub(super) bytes: u64,
+    pub(crate) bytes: u64,
     /// It is close to `maxmemory`.
     pub(super) is_short: bool,
 }
@@ -100,7 +100,7 @@ pub(super) struct Period {
 
 /// The shares and pauses of one thread's jobs.
 #[derive(Default)]
-pub(super) struct Scheduler {
+pub(crate) struct Scheduler {
     pub(super) has_clients: bool,
     /// The node's threads per processor.
     pub(super) crowding: f64,

@@ -12,7 +12,7 @@ use super::{ShardGuard, ShardHandle};
 #[derive(Clone, Copy, Default)]
 pub(crate) struct CachedSettings {
     /// The version of the node's settings that it was made from.
-    pub(super) version: u64,
+    pub(crate) version: u64,
     pub(crate) timing: TimingSettings,
     /// How long a request waits for a slot that is being handed over.
     pub(super) park_ns: u64,

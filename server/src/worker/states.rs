@@ -1,7 +1,7 @@
 //! The mutex around each shard's state, and one thread's access to those states.
 //!
 //! Requests in a row mostly use the same shard. So the mutex is *cached*: it stays locked after a [guard](super::guard) is dropped,
-//! until the thread needs another one, sends replies, polls for I/O or sleeps. Only [search](super::SearchHost) relies on that.
+//! until the thread needs another one, sends replies, polls for I/O or sleeps. Only [search](crate::search::indexing::SearchHost) relies on that.
 //! See `docs/decisions/0023-any-thread-uses-any-shard.md`.
 
 use std::cell::{Cell, RefCell, RefMut};
@@ -19,7 +19,6 @@ use hashbrown::HashMap;
 use parking_lot::lock_api::{RawMutex as _, RawMutexTimed as _};
 use parking_lot::{RawMutex, RwLock};
 
-use super::Wakeup;
 use super::contention::ClaimPace;
 use super::durability::Durability;
 use super::gathering::Gathering;
@@ -28,6 +27,7 @@ use super::lanes::SharedLane;
 use super::link::Links;
 use super::memory::MemoryVerdict;
 use super::signal::Signal;
+use crate::blocking::shard::Wakeup;
 
 /// Attempts to take a mutex before the thread sleeps. They last a few microseconds, as long as a batch of small requests.
 const SPINS: usize = 200;
@@ -36,11 +36,11 @@ const SPINS: usize = 200;
 pub(crate) struct ShardState {
     /// The state machine.
     pub(crate) core: Shard,
-    pub(super) log: Option<Journal>,
+    pub(crate) log: Option<Journal>,
     pub(super) links: Links,
     pub(super) durability: Durability,
     /// The reply channel of each connection that is blocked on one of its keys.
-    pub(super) blocked_clients: HashMap<u64, UnboundedSender<Wakeup>>,
+    pub(crate) blocked_clients: HashMap<u64, UnboundedSender<Wakeup>>,
     pub(super) phase: Phase,
     /// The number of this process, once it has begun.
     pub(super) incarnation: Incarnation,
@@ -188,7 +188,7 @@ impl States {
     /// Borrows a shard's state. Blocks while another thread holds its mutex, and panics while this one has any state borrowed.
     #[inline]
     #[track_caller]
-    pub(super) fn lock(&self, shard: ShardId) -> RefMut<'_, ShardState> {
+    pub(crate) fn lock(&self, shard: ShardId) -> RefMut<'_, ShardState> {
         if !self.holds(shard) {
             self.take(shard);
         }
@@ -210,7 +210,7 @@ impl States {
 
     /// Whether this thread holds the shard's mutex.
     #[inline]
-    pub(super) fn holds(&self, shard: ShardId) -> bool {
+    pub(crate) fn holds(&self, shard: ShardId) -> bool {
         self.held.get() == Some(shard)
     }
 

@@ -121,7 +121,7 @@ impl ShardHandle {
     }
 
     #[inline]
-    pub(super) fn is_frozen(&self) -> bool {
+    pub(crate) fn is_frozen(&self) -> bool {
         self.states.posted(self.id).freezes.load(Ordering::SeqCst) > 0
     }
 

@@ -12,7 +12,7 @@ use carousel_wal::Cut;
 
 use super::peer::REVIEW_PAUSE;
 use super::publishing::Publisher;
-use super::{ShardGuard, ShardHandle, ToProxy};
+use super::{ShardGuard, ShardHandle, ToRouter};
 use crate::Now;
 
 /// A shorter log reserves no space for removals by itself, so that an idle node with many shards takes little disk.
@@ -68,7 +68,7 @@ impl ShardGuard<'_> {
         self.core.upkeep().tick_receipts(handle.now());
         self.core.upkeep().postpone_recoveries(excused_ns);
         for recovery in self.core.upkeep().tick_transactions(now) {
-            handle.tell_proxy(ToProxy::Recovery(recovery));
+            handle.tell_router(ToRouter::Recovery(recovery));
         }
         self.drop_slow_replica(now, 0);
         if self.links.to_replicas().any(|(_, link)| link.backlog().longest_sending >= LONG_WRITE_BYTES) {
@@ -108,7 +108,7 @@ impl ShardHandle {
 }
 
 /// Removes keys in steps until none is left to remove, for at most one tick interval.
-pub(super) async fn remove(
+pub(crate) async fn remove(
     handle: &ShardHandle,
     event: &'static str,
     step: impl Fn(&mut Shard, Now) -> bool,
@@ -164,7 +164,7 @@ pub(super) async fn tick_loop(handle: Rc<ShardHandle>) {
         let excused_ns = handle.excused_ns(std::mem::replace(&mut ticked, handle.since_now()));
         handle.enter_own().tick_deadlines(now, excused_ns);
         if std::mem::replace(&mut map_version, handle.node.map.version()) != map_version {
-            handle.tell_proxy(ToProxy::NewMap);
+            handle.tell_router(ToRouter::NewMap);
         }
         handle.tick_lane();
         handle.metrics.ticks.add(1);

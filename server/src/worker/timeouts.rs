@@ -12,7 +12,7 @@ use super::ShardHandle;
 /// The start of a wait.
 #[derive(Clone, Copy)]
 pub(crate) struct Since {
-    pub(super) mono_ns: u64,
+    pub(crate) mono_ns: u64,
     excused_ns: u64,
 }
 

@@ -21,7 +21,7 @@ const HOLD_TICKS_IF_SHORT: u32 = 200;
 #[derive(Clone, Copy, Default, Debug)]
 pub(super) struct Load {
     /// Its demand for a core, in percent.
-    pub(super) demand: u32,
+    pub(crate) demand: u32,
     /// The time for which it has waited for one, likewise.
     pub(super) waited: u32,
     /// Requests and replicated writes per second.

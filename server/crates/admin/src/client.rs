@@ -64,7 +64,7 @@ pub(super) fn client(
                 "CLUSTER" => session.choose_routing(Routing::Redirect),
                 "ALL" => session.choose_routing(Routing::Relay),
                 // `ON` ends `ALL`, and leaves `CLUSTER`.
-                _ if session.is_proxy() => session.choose_routing(Routing::ByCluster),
+                _ if session.relays() => session.choose_routing(Routing::ByCluster),
                 _ => {}
             }
             reply.ok();

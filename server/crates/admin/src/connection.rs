@@ -28,7 +28,7 @@ pub(super) fn ping(argv: Argv<'_>, session: &Session, reply: &mut ReplyWriter<'_
 
 pub(super) fn select(argv: Argv<'_>, session: &mut Session, node: &NodeView, reply: &mut ReplyWriter<'_>) {
     let is_refused = |database: Database| {
-        !session.is_proxy() && !session.forwards && !node.map().state.databases.route(database).is_sharded()
+        !session.relays() && !session.forwards && !node.map().state.databases.route(database).is_sharded()
     };
     match database_of(argv.get(1), node.settings().databases) {
         Ok(database) if is_refused(database) => {
@@ -165,7 +165,7 @@ pub(super) fn hello(
 fn describe(session: &Session, node: &NodeView, reply: &mut ReplyWriter<'_>) {
     let mode = if node.is_cluster_for(session) { "cluster" } else { "standalone" };
     // The proxy port has never reported less, and redis-py's client-side cache there depends on that.
-    let version = if session.is_proxy() && !session.is_on_replica_port() {
+    let version = if session.relays() && !session.is_on_replica_port() {
         REDIS_VERSION
     } else {
         node.settings().redis_version

@@ -87,7 +87,7 @@ fn unsubscribe(kind: Kind, word: &str, argv: Argv<'_>, session: &Session, reply:
 fn ssubscribe(argv: Argv<'_>, session: &mut Session, node: &NodeView, reply: &mut ReplyWriter<'_>) {
     let (map_version, map, slot) = (node.map.version(), node.map(), key_slot(argv.get(1)));
     let is_strict = node.settings().cross_slot == CrossSlot::Strict || map.state.members.len() > 1;
-    if is_strict && !session.is_proxy() && argv.iter().skip(2).any(|channel| key_slot(channel) != slot) {
+    if is_strict && !session.relays() && argv.iter().skip(2).any(|channel| key_slot(channel) != slot) {
         return reply.error("CROSSSLOT Keys in request don't hash to the same slot");
     }
     if !map.serves_channels(slot, &session.client) {
@@ -133,7 +133,7 @@ fn pubsub(
     let Some(sub) = subcommand(spec, argv, reply) else { return };
     let kind = if sub.name.starts_with("SHARD") { Kind::ShardChannel } else { Kind::Channel };
     // A script cannot ask the other nodes, as a client's own `PUBSUB` does. Its session has no id.
-    let map = (session.id == 0 && session.is_proxy()).then(|| node.map());
+    let map = (session.id == 0 && session.relays()).then(|| node.map());
     let names_of = |kind, pattern| {
         let mut names = map
             .as_ref()

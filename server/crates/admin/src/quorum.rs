@@ -33,7 +33,7 @@ pub(super) fn quorum(argv: Argv<'_>, session: &mut Session, node: &NodeView, rep
                 .error(&format!("ERR {name} must be DEFAULT or from 1 to the number of copies ({copies})"));
         }
     }
-    if session.is_proxy()
+    if session.relays()
         && write.is_some()
         && let Err(error) = map.state.require(Feature::RelayedQuorum)
     {

@@ -49,7 +49,7 @@ impl MapView {
     /// replica serves those that have sent `READONLY`.
     pub fn serves_channels(&self, slot: SlotId, client: &Client) -> bool {
         match self.run_of(slot) {
-            _ if client.is_proxy() => true,
+            _ if client.relays() => true,
             Some(run) => {
                 run.primary() == self.me || client.mode.is_readonly() && run.replicas.contains(&self.me)
             }

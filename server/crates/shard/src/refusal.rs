@@ -69,7 +69,7 @@ impl Refusal {
     }
 
     /// The error for a client of the proxy port, which is never redirected.
-    pub fn into_proxy_text(self) -> Cow<'static, str> {
+    pub fn into_relayed_text(self) -> Cow<'static, str> {
         match self {
             Self::Redirect(to) | Self::Ask(to) => {
                 format!("CLUSTERDOWN Hash slot {} is not served", to.slot).into()

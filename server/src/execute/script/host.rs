@@ -27,14 +27,14 @@ use super::program::{Code, Program};
 use crate::execute::context::{Context, Keyspace, Restart};
 use crate::execute::coroutine::Suspender;
 use crate::execute::databases::{TOO_LATE_FOR_DATABASE, admit_several, crosses_databases};
-use crate::execute::footprint::SlotSet;
 use crate::execute::session::execute_in_session;
-use crate::execute::{CANNOT_SAVE, copy, error_reply, key_slots, view};
+use crate::execute::{CANNOT_SAVE, copy, error_reply, view};
 use crate::plan::{
-    Limits, Plan, Rejection, Remote, Target, View, first_slot, is_permitted, is_publish, is_write, plan,
+    Limits, Plan, Rejection, Relayed, Target, View, first_slot, is_permitted, is_publish, is_write, plan,
     reads_unnamed_keys, uses_all_slots,
 };
 use crate::search::may_query_in_transaction;
+use crate::transaction::footprint::{SlotSet, key_slots};
 use crate::worker::ShardHandle;
 
 /// A script that ends sooner cannot be killed or listed, which saves it the node's registry.
@@ -60,7 +60,7 @@ const UNDECLARED: &str = carousel_shard::sharding_error!(
 const FLUSHALL_IN_SCRIPT: &str =
     "ERR A script cannot run FLUSHALL in an unsharded database. Use FLUSHDB, or send it outside the script";
 const KILLED: &str = "ERR Script killed by user with SCRIPT KILL...";
-const ALL_KEYS_ON_PROXY: &str =
+const ALL_KEYS_WHEN_RELAYED: &str =
     carousel_shard::sharding_error!("ERR In a sharded database a script cannot run this command on all keys");
 
 pub(super) struct Host<'a> {
@@ -105,7 +105,7 @@ impl Host<'_> {
             }
             view.own_slot = handle.first_slot_of(transaction.home());
         }
-        session.client.mode.set_routing(if context.restart == Restart::ByProxy {
+        session.client.mode.set_routing(if context.restart == Restart::ByRelay {
             Routing::Relay
         } else {
             Routing::Redirect
@@ -173,7 +173,7 @@ impl Host<'_> {
                 Err("ERR Write commands are not allowed from read-only scripts.".into())
             }
             Plan::Reject(_) => Err(self.outside_slot(OTHER_SLOT).into()),
-            Plan::Remote(Remote::Search) => self.query(OwnedCommand::of_caller(caller, spec, argv), out),
+            Plan::Relayed(Relayed::Search) => self.query(OwnedCommand::of_caller(caller, spec, argv), out),
             Plan::Session | Plan::Report => {
                 self.execute_without_keys(OwnedCommand::of_caller(caller, spec, argv), out)
             }
@@ -194,7 +194,7 @@ impl Host<'_> {
     }
 
     fn may_query(&self, spec: &CommandSpec) -> bool {
-        self.session.is_proxy() && may_query_in_transaction(&self.handle, spec, self.context.caller.database)
+        self.session.relays() && may_query_in_transaction(&self.handle, spec, self.context.caller.database)
     }
 
     fn query(&mut self, command: OwnedCommand, out: &mut Vec<u8>) -> Result<(), Cow<'static, str>> {
@@ -210,7 +210,7 @@ impl Host<'_> {
         command: OwnedCommand,
         out: &mut Vec<u8>,
     ) -> Result<(), Cow<'static, str>> {
-        if is_publish(command.spec) && self.session.is_proxy() {
+        if is_publish(command.spec) && self.session.relays() {
             self.context.publish(command, true, out);
             return Ok(());
         }
@@ -237,12 +237,12 @@ impl Host<'_> {
         self.context.restart == how && !self.context.has_effects
     }
 
-    /// The error for a command that needs more than the script's slot. A proxy's script starts again, if it still can.
+    /// The error for a command that needs more than the script's slot. A relayed script starts again, if it still can.
     fn outside_slot(&mut self, error: &'static str) -> &'static str {
-        if self.may_restart(Restart::ByProxy) {
+        if self.may_restart(Restart::ByRelay) {
             self.context.restarts_on = self.slot;
         }
-        match self.session.is_proxy() {
+        match self.session.relays() {
             true if self.context.caller.database.home().is_some() => TOO_LATE_FOR_DATABASE,
             true => UNDECLARED,
             false => error,
@@ -259,7 +259,7 @@ impl Host<'_> {
         let home = self.context.caller.database.home();
         let is_mixed = self.context.caller.database.mixed().is_some();
         match (target, self.slot) {
-            _ if self.may_restart(Restart::ByProxy)
+            _ if self.may_restart(Restart::ByRelay)
                 && crosses_databases(&self.handle, (spec, argv, self.context.caller.database)) =>
             {
                 Err(OTHER_SLOT)
@@ -271,7 +271,7 @@ impl Host<'_> {
                     Err(OTHER_SLOT)
                 }
             }
-            // Only the proxy knows how to use several slots of a mixed database.
+            // Only the client's node knows how to use several slots of a mixed database.
             (Target::One(_, Scope::Slot, slot), own) if is_mixed => {
                 if own == Some(slot) {
                     Ok(())
@@ -281,10 +281,10 @@ impl Host<'_> {
             }
             _ if is_mixed => Err(OTHER_SLOT),
             _ if self.view.may_cross_slots => Ok(()),
-            _ if self.may_restart(Restart::ByProxy) && reads_unnamed_keys(spec, argv) => Err(OTHER_SLOT),
+            _ if self.may_restart(Restart::ByRelay) && reads_unnamed_keys(spec, argv) => Err(OTHER_SLOT),
             (Target::One(_, Scope::Shard, _) | Target::All, _) => {
-                // A proxy's client would take this node's keys for all keys.
-                let sees_all = !self.session.is_proxy()
+                // A client that relays would take this node's keys for all keys.
+                let sees_all = !self.session.relays()
                     && self.view.shard_count == 1
                     && self.context.transaction().may_use_whole_shard();
                 if sees_all || !self.is_replicated { Ok(()) } else { Err(WHOLE_KEYSPACE) }
@@ -339,7 +339,7 @@ impl Host<'_> {
                 return Err(NOT_ALLOWED.into());
             }
             Keyspace::Copied(_) if is_sharded && uses_all_slots(spec, argv) && spec.keys.first == 0 => {
-                return Err(ALL_KEYS_ON_PROXY.into());
+                return Err(ALL_KEYS_WHEN_RELAYED.into());
             }
             Keyspace::Copied(copies) => {
                 let command = OwnedCommand::of_caller(*caller, spec, argv);
@@ -380,7 +380,7 @@ impl Host<'_> {
             Refusal::Answer(text) => text.into(),
             // The error may become the script's reply. Its code would tell the client to send the script again.
             _ if had_effects => {
-                format!("ERR The script has run in part, and cannot go on: {}", refusal.into_proxy_text())
+                format!("ERR The script has run in part, and cannot go on: {}", refusal.into_relayed_text())
                     .into()
             }
             _ => refusal.into_text_for(self.session.is_tls),

@@ -5,7 +5,7 @@
 //! * On a node without other members it may use any key, and has the node's script lock unless it is
 //!   [confined](carousel_script::Script::is_confined) to its declared keys.
 //! * In a cluster it may use one slot, and its effects are one record.
-//! * In a transaction across nodes it runs on [copies](super::copies).
+//! * In a transaction across nodes it runs on [copies](crate::transaction::copies).
 
 mod host;
 mod program;
@@ -26,11 +26,11 @@ use self::host::Host;
 pub(crate) use self::program::{Program, cache, cached, is_read_only_script};
 use super::context::{Context, Keyspace, Restart};
 use super::coroutine::{Stack, Suspender};
-use super::footprint::Footprint;
 use super::observe::{Observer, seen};
 use super::session::detached_session;
-use super::transaction::Transaction;
 use super::{Executed, error_reply};
+use crate::transaction::footprint::Footprint;
+use crate::transaction::local::Transaction;
 use crate::worker::{ShardHandle, Waits};
 
 thread_local! {
@@ -79,7 +79,7 @@ pub(crate) async fn execute(
 }
 
 /// Runs a program to its end on an interpreter's own stack, and appends its reply. `slot` is the one that it may use in a cluster.
-pub(super) async fn run(
+pub(crate) async fn run(
     mut context: Box<Context>,
     program: Program,
     command: OwnedCommand,

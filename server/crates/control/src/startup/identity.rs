@@ -222,7 +222,7 @@ impl Control {
                 // The clients of the proxy and replica ports get no redirection, and should look for another node.
                 let view = self.view.clone();
                 let mut clients = view.clients().all();
-                clients.retain(|client| client.is_proxy());
+                clients.retain(|client| client.relays());
                 spawn(async move { dismiss(&view, clients, PATIENCE).await });
                 tracing::warn!("{line}");
             }

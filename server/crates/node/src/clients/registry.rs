@@ -319,7 +319,7 @@ impl Client {
     }
 
     /// Whether its requests are relayed, so that it sees the whole cluster as one server.
-    pub fn is_proxy(&self) -> bool {
+    pub fn relays(&self) -> bool {
         self.mode.relays(self.is_cluster_standalone.load(Ordering::Relaxed))
     }
 
@@ -651,7 +651,7 @@ impl ClientRegistry {
 
     /// Disconnects the clients of the proxy and replica ports, so that they look for another node.
     pub fn close_proxy_connections(&self) {
-        self.all().iter().filter(|client| client.is_proxy()).for_each(|client| client.kill());
+        self.all().iter().filter(|client| client.relays()).for_each(|client| client.kill());
     }
 
     /// Lets no later client run a request. Returns the present ones.

@@ -162,7 +162,7 @@ impl Session {
 
     /// Whether its requests are relayed to other nodes.
     #[inline]
-    pub fn is_proxy(&self) -> bool {
+    pub fn relays(&self) -> bool {
         self.client.mode.relays(self.is_cluster_standalone)
     }
 
@@ -173,7 +173,7 @@ impl Session {
 
     /// Whether it sees a standalone cluster as one server, on any port.
     pub fn sees_standalone(&self) -> bool {
-        self.is_proxy() && self.is_cluster_standalone
+        self.relays() && self.is_cluster_standalone
     }
 
     /// Gives it a user of `table`, which has this version.
@@ -192,7 +192,7 @@ impl Session {
             _ if !is_readonly => None,
             Port::Replica => Some(1),
             // Some clients send `READONLY` on every connection, and expect one server.
-            Port::Client | Port::Proxy => self.is_proxy().then_some(self.strong_read_quorum),
+            Port::Client | Port::Proxy => self.relays().then_some(self.strong_read_quorum),
         };
         Consistency {
             write_quorum: self.write_quorum,
@@ -205,12 +205,12 @@ impl Session {
     /// Whether its reads try this node's copies before they are relayed.
     #[inline]
     pub fn reads_copies(&self) -> bool {
-        self.is_on_replica_port() || self.client.mode.is_readonly() && self.is_proxy()
+        self.is_on_replica_port() || self.client.mode.is_readonly() && self.relays()
     }
 
     /// Whether it is a cluster client. On the replica port those send `READONLY`, and the clients of a Sentinel do not.
     pub fn follows_redirections(&self) -> bool {
-        !self.is_proxy()
+        !self.relays()
             || self.is_on_replica_port()
                 && (self.client.mode.is_readonly()
                     || self.has_only_cluster_clients && !self.is_cluster_standalone)

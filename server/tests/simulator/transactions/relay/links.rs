@@ -208,7 +208,7 @@ impl World {
             let status = if executed.is_ok() { Status::Answered } else { Status::Refused };
             match executed {
                 Ok(waits) => waits.into_iter().for_each(|wait| results.wait_for(wait)),
-                Err(refusal) => results.out.extend(refusal.into_proxy_text().bytes()),
+                Err(refusal) => results.out.extend(refusal.into_relayed_text().bytes()),
             }
             receiver.end(request.slot, status, &mut results);
         }

@@ -175,7 +175,7 @@ impl PubSub {
     ) -> usize {
         let is_for = |client: &&Arc<Client>| match forward {
             Forward::EventOf(shard) => client.sees_shard(shard),
-            Forward::RemoteEvent => client.is_proxy(),
+            Forward::RemoteEvent => client.relays(),
             _ => true,
         };
         ENCODED.with_borrow_mut(|encoded| {
@@ -227,8 +227,8 @@ impl PubSub {
         self.state.read().subscribers.len()
     }
 
-    pub fn has_proxy_subscribers(&self) -> bool {
-        self.state.read().subscribers.values().any(|subscriber| subscriber.client.is_proxy())
+    pub fn has_relaying_subscribers(&self) -> bool {
+        self.state.read().subscribers.values().any(|subscriber| subscriber.client.relays())
     }
 
     /// For the next few seconds a node *listens*: it gets all keyspace events and shard messages, for its proxy port.

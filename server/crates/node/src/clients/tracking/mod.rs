@@ -132,14 +132,14 @@ impl ClientTracking {
     /// All feeds are being read. Returns false if the caller is to stop that, because the proxy port has no tracking client.
     pub fn keep_following(&self) -> bool {
         let mut following = self.following.lock();
-        let is_needed = self.has_proxy_clients();
+        let is_needed = self.has_relaying_clients();
         *following = if is_needed { Following::Yes } else { Following::No };
         is_needed
     }
 
     /// Whether a client of the proxy port tracks keys.
-    pub fn has_proxy_clients(&self) -> bool {
-        self.trackers.lock().values().any(|tracker| tracker.client.is_proxy())
+    pub fn has_relaying_clients(&self) -> bool {
+        self.trackers.lock().values().any(|tracker| tracker.client.relays())
     }
 
     /// Invalidates all keys for this node's clients.

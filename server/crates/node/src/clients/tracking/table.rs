@@ -130,9 +130,10 @@ impl TrackingTable {
             // On another node, a plain id could name another client.
             let alias = if author & ALIAS_BIT == 0 { 0 } else { author };
             state.feed.iter_mut().filter(|_| is_here).for_each(|feed| feed.push(slot, key, alias));
-            let named = state.prefixes.iter().filter(|(prefix, tracker)| {
-                key.starts_with(prefix) && (is_here || tracker.client.is_proxy())
-            });
+            let named = state
+                .prefixes
+                .iter()
+                .filter(|(prefix, tracker)| key.starts_with(prefix) && (is_here || tracker.client.relays()));
             named
                 .filter(|(_, tracker)| !tracker.ignores(author))
                 .for_each(|(_, tracker)| tracker.invalidate(Some(key)));

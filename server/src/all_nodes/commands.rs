@@ -1,0 +1,235 @@
+//! Commands without keys that every node executes for a client that relays. A node that is down is left out.
+
+use std::collections::BTreeSet;
+use std::future::Future;
+use std::pin::pin;
+use std::rc::Rc;
+use std::time::Duration;
+
+use carousel_admin::control_request::{ControlRequest, parse_setting_edits};
+use carousel_cluster::config::Feature;
+use carousel_node::clients::pubsub::{Forward, Kind};
+use carousel_node::clients::registry::IDS_PER_RANGE;
+use carousel_node::clients::session::Session;
+use carousel_protocol::admin::is_cluster_wide_setting;
+use carousel_protocol::command_table::CommandId;
+use carousel_protocol::resp::number::parse_i64;
+use carousel_protocol::resp::{Reply, Version, parse_reply};
+use carousel_runtime::{clock, current};
+use carousel_shard::command::OwnedCommand;
+use carousel_shard::distributed::Answer;
+use futures::FutureExt as _;
+use futures::future::{Either, select};
+use futures::stream::{FuturesUnordered, StreamExt as _};
+
+use crate::execute::observe::{Observer, seen};
+use crate::execute::reply_of;
+use crate::execute::session::{detached_session, execute_in_session};
+use crate::pubsub::collected::message_of;
+use crate::relay::message::{Call, Command, Response};
+use crate::relay::{ANSWER_TIMEOUT, Router};
+use crate::worker::ShardHandle;
+
+/// How often a node with subscribers that relay asks the others for their keyspace events.
+const LISTEN_PAUSE: Duration = Duration::from_secs(1);
+
+fn publish(handle: &ShardHandle, command: &OwnedCommand, forward: Forward<'_>) -> usize {
+    handle.node.publish(message_of(command), forward)
+}
+
+/// Publishes a message of a script.
+pub(crate) fn publish_without_waiting(handle: &ShardHandle, command: &OwnedCommand) {
+    publish(handle, command, Forward::ToAll);
+}
+
+fn execute_here(handle: &Rc<ShardHandle>, command: &OwnedCommand, session: &mut Session) -> Vec<u8> {
+    let mut reply = Vec::new();
+    execute_in_session(command, session, handle, &mut reply, handle.now());
+    handle.spread_settings();
+    reply
+}
+
+/// The patterns that have a subscriber on this node.
+pub(crate) fn patterns(handle: &ShardHandle) -> impl Iterator<Item = Vec<u8>> {
+    handle.node.pubsub.names(Kind::Pattern, None, None).into_iter().map(Vec::from)
+}
+
+/// Executes another node's command.
+pub(crate) fn serve(handle: &Rc<ShardHandle>, command: &OwnedCommand, version: Version) -> Vec<u8> {
+    use CommandId::{Client, Config, Function, PubSub, Publish, SPublish, Script};
+    match command.spec.id {
+        Publish | SPublish => {
+            reply_of(version, |out| out.integer(publish(handle, command, Forward::Nowhere) as i64))
+        }
+        Client | Config | Function | PubSub | Script => {
+            execute_here(handle, command, &mut detached_session(handle))
+        }
+        _ => reply_of(version, |out| out.error("ERR this command cannot be sent to another node")),
+    }
+}
+
+impl Router {
+    /// Sends a message to all nodes now. The reply counts their subscribers.
+    pub(crate) fn publish(
+        &self,
+        command: &OwnedCommand,
+        observer: Option<&Observer>,
+    ) -> impl Future<Output = Vec<u8>> + use<> {
+        let (began_ns, own) = (clock::now_ns(), publish(&self.handle, command, Forward::Nowhere) as i64);
+        observer.into_iter().for_each(|observer| {
+            observer.ran(&self.handle, seen(command), b"", Some(clock::now_ns() - began_ns))
+        });
+        self.call_others(&|| Call::Node(Command(command.clone(), Version::Resp2))).map(move |others| {
+            let counts = others.iter().filter_map(|reply| parse_reply(reply).ok()??.0.as_integer());
+            reply_of(Version::Resp2, |out| out.integer(own + counts.sum::<i64>()))
+        })
+    }
+
+    /// Executes a command of [`crate::plan::Relayed::Nodes`], and merges the replies.
+    pub(crate) async fn execute_on_nodes(&self, command: &OwnedCommand, session: &mut Session) -> Vec<u8> {
+        let (argv, version) = (command.argv(), session.version);
+        let subcommand = command.spec.subcommand(argv.get(1)).map_or("", |sub| sub.name);
+        let has_no_script = self.handle.node.scripts.running.is_idle();
+        let own = execute_here(&self.handle, command, session);
+        if command.spec.id == CommandId::Client && matches!(subcommand, "KILL" | "LIST" | "UNBLOCK") {
+            return self.add_clients_of_others(command, subcommand, own, session).await;
+        }
+        if own.starts_with(b"-") && subcommand != "KILL" {
+            return own;
+        }
+        if subcommand == "NUMPAT" {
+            // A pattern counts once, however many nodes have subscribers to it.
+            let others = self.call_others(&|| Call::Patterns).await;
+            let all: BTreeSet<_> = patterns(&self.handle).chain(others).collect();
+            return reply_of(version, |out| out.integer(all.len() as i64));
+        }
+        if command.spec.id == CommandId::Config {
+            let shared = self.share_settings(command).await;
+            return shared.map_or_else(|text| reply_of(version, |out| out.error(&text)), |()| own);
+        }
+        let others = self.call_others(&|| Call::Node(Command(command.clone(), Version::Resp2))).await;
+        let parse = |bytes: &[u8]| Some(parse_reply(bytes).ok()??.0);
+        let replies: Vec<Reply> =
+            parse(&own).into_iter().chain(others.iter().filter_map(|reply| parse(reply))).collect();
+        let items = || replies.iter().filter_map(Reply::as_array);
+        match subcommand {
+            "CHANNELS" | "SHARDCHANNELS" => reply_of(version, |out| {
+                let names: BTreeSet<_> = items().flatten().filter_map(Reply::as_bytes).collect();
+                out.array(names.len());
+                names.into_iter().for_each(|name| out.bulk(name));
+            }),
+            "NUMSUB" | "SHARDNUMSUB" => reply_of(version, |out| {
+                out.array(2 * (argv.len() - 2));
+                for (index, channel) in argv.skip(2).iter().enumerate() {
+                    out.bulk(channel);
+                    out.integer(items().filter_map(|counts| counts.get(2 * index + 1)?.as_integer()).sum());
+                }
+            }),
+            "KILL" if has_no_script => others.into_iter().find(|reply| *reply != own).unwrap_or(own),
+            _ => own,
+        }
+    }
+
+    /// Extends this node's reply to a `CLIENT KILL`, `LIST` or `UNBLOCK`. A client that is named is looked for on all nodes. Other
+    /// filters cover all nodes only in a standalone cluster.
+    async fn add_clients_of_others(
+        &self,
+        command: &OwnedCommand,
+        subcommand: &str,
+        own: Vec<u8>,
+        session: &Session,
+    ) -> Vec<u8> {
+        let argv = command.argv();
+        let is_name =
+            |filter: &[u8]| filter.eq_ignore_ascii_case(b"ID") || filter.eq_ignore_ascii_case(b"ADDR");
+        let is_old_kill = subcommand == "KILL" && argv.len() == 3;
+        let names_client =
+            is_old_kill || subcommand == "UNBLOCK" || argv.skip(2).iter().step_by(2).any(is_name);
+        let is_complete = match &own[..] {
+            [b'-', ..] => !is_old_kill,
+            b"+OK\r\n" | b":1\r\n" if names_client => true,
+            _ => !names_client && !session.sees_standalone(),
+        };
+        let id = match subcommand {
+            "UNBLOCK" => argv.iter().nth(2),
+            _ => argv.iter().skip_while(|arg| !arg.eq_ignore_ascii_case(b"ID")).nth(1),
+        };
+        let is_ambiguous = id.and_then(parse_i64).is_some_and(|id| id.unsigned_abs() < IDS_PER_RANGE);
+        if is_complete || is_ambiguous {
+            return own;
+        }
+        let others = self.call_others(&|| Call::Node(Command(command.clone(), Version::Resp2))).await;
+        if is_old_kill {
+            return others.into_iter().find(|reply| reply.starts_with(b"+")).unwrap_or(own);
+        }
+        let all = [own].into_iter().chain(others).filter(|reply| !reply.starts_with(b"-"));
+        let replies: Vec<Reply> = all.filter_map(|reply| Some(parse_reply(&reply).ok()??.0)).collect();
+        reply_of(session.version, |out| match subcommand {
+            "LIST" => {
+                out.verbatim("txt", &replies.iter().filter_map(Reply::as_bytes).collect::<Vec<_>>().concat())
+            }
+            _ => out.integer(replies.iter().filter_map(Reply::as_integer).sum()),
+        })
+    }
+
+    /// Gives the other nodes the cluster-wide settings of a `CONFIG SET` that this node has executed.
+    async fn share_settings(&self, command: &OwnedCommand) -> Result<(), String> {
+        let args: Vec<_> = command.argv().iter().collect();
+        let pairs = args[2..].chunks(2).filter(|pair| is_cluster_wide_setting(pair[0])).flatten();
+        let args: Vec<_> = args[..2].iter().chain(pairs).copied().collect();
+        let (map, mut outcome) = (self.handle.node.map(), Ok(()));
+        if map.joined() && map.state.supports(Feature::Settings) {
+            let words: Vec<_> = args[1..].iter().map(|arg| String::from_utf8_lossy(arg)).collect();
+            let request = ControlRequest::Settings(parse_setting_edits(&words)?);
+            let Some(Err(why)) = self.handle.ask_control(request).await else { return Ok(()) };
+            let why = why.trim_start_matches("ERR ");
+            outcome = Err(format!(
+                "ERR the nodes that are up have the setting, but may lose it at a restart: {why}"
+            ));
+        }
+        let shared = OwnedCommand::command(command.database, &args);
+        self.call_others(&|| Call::Node(Command(shared.clone(), Version::Resp2))).await;
+        outcome
+    }
+
+    /// The replies of the other nodes that answer in time.
+    fn call_others(&self, call: &dyn Fn() -> Call) -> impl Future<Output = Vec<Vec<u8>>> + use<> {
+        let mut calls: FuturesUnordered<_> =
+            self.routes().others.iter().map(|node| self.call(*node, call())).collect();
+        let handle = self.handle.clone();
+        async move {
+            let (mut timer, mut all) =
+                (pin!(handle.time_out_after(ANSWER_TIMEOUT.as_nanos() as u64)), Vec::new());
+            while let Either::Left((Some(response), _)) = select(calls.next(), &mut timer).await {
+                if let Ok(Response::One(Ok(Answer::Replies(replies)))) = response {
+                    all.extend(replies.into_iter().map(|reply| reply.0));
+                }
+            }
+            all
+        }
+    }
+
+    /// Whether the other nodes send their keyspace events and shard messages here.
+    pub(crate) fn is_listening(&self) -> bool {
+        self.listened_ns
+            .get()
+            .is_some_and(|ns| self.handle.now().mono_ns < ns + LISTEN_PAUSE.as_nanos() as u64)
+    }
+
+    /// Asks them to do so for the next few seconds.
+    pub(crate) async fn listen(&self) {
+        let (me, since_ns) = (self.handle.node.map().me, self.handle.now().mono_ns);
+        self.call_others(&|| Call::Listen(me)).await;
+        self.listened_ns.set(Some(since_ns));
+    }
+
+    /// Repeats that while it has such subscribers.
+    pub(crate) async fn keep_listening(self: Rc<Self>) {
+        loop {
+            current::sleep(LISTEN_PAUSE).await;
+            if self.handle.node.pubsub.has_relaying_subscribers() {
+                self.listen().await;
+            }
+        }
+    }
+}

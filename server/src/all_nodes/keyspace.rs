@@ -1,0 +1,216 @@
+//! Commands on all keys of the cluster. Each slot is asked exactly once, at its primary. The slots are not asked at one
+//! moment, so these commands are not atomic.
+
+use std::collections::BTreeMap;
+
+use carousel_cluster::SlotMask;
+use carousel_commands::{
+    CommandError, draw, is_flush, parse_cluster_cursor, scan_cursor_home, scan_cursor_slot, slot_cursor,
+};
+use carousel_protocol::command_table::{CommandId, Merge};
+use carousel_protocol::resp::Version;
+use carousel_protocol::resp::number::parse_i64;
+use carousel_protocol::{SlotId, key_slot};
+use carousel_shard::command::OwnedCommand;
+use carousel_shard::merge::merge;
+use carousel_shard::receipts::Ticket;
+use carousel_shard::slot_list::Found;
+use futures::future::join_all;
+
+use crate::execute::reply_of;
+use crate::relay::message::{Call, Command, Response};
+use crate::relay::{Router, given_up};
+
+/// A `SCAN` first asks for so many slots. While it finds too few keys, it goes on with ever more.
+const SCAN_SLOTS_FIRST: u16 = 16;
+const SCAN_SLOTS_GROWTH: u16 = 8;
+
+fn slots_in(numbers: std::ops::Range<u16>, listed: &SlotMask) -> Vec<SlotId> {
+    numbers.filter_map(SlotId::new).filter(|slot| listed.contains(*slot)).collect()
+}
+
+impl Router {
+    /// Executes `SCAN`, `KEYS`, `DBSIZE`, `RANDOMKEY`, `FLUSHDB` or `FLUSHALL` on the `listed` slots.
+    pub(crate) async fn execute_on_all(
+        &self,
+        command: &OwnedCommand,
+        version: Version,
+        listed: &SlotMask,
+    ) -> Vec<u8> {
+        let reply = match command.spec.id {
+            CommandId::Scan => self.scan(command, version, listed).await,
+            CommandId::RandomKey => self.random_key(command, version, listed).await,
+            _ => self.replies(command, version, slots_in(0..SlotId::COUNT, listed)).await.map(|replies| {
+                let parts: Vec<_> = replies.into_iter().map(|(_, reply)| (reply, Vec::new())).collect();
+                merge(command.spec.merge, version, &parts)
+            }),
+        };
+        reply.unwrap_or_else(|text| reply_of(version, |out| out.error(&text)))
+    }
+
+    /// What the primaries of these slots have found, each with the slots that it was asked for.
+    async fn ask_primaries(
+        &self,
+        command: &OwnedCommand,
+        version: Version,
+        mut open: Vec<SlotId>,
+    ) -> Result<Vec<(Vec<SlotId>, Found)>, String> {
+        let (mut all, mut retries, mut reason) = (Vec::new(), self.retries(), String::new());
+        let (flushes, origin, mut may_have_run) = (is_flush(command.spec), self.unique_number(), false);
+        let error = loop {
+            let (routes, mut by_target) = (self.routes(), BTreeMap::<_, Vec<_>>::new());
+            for slot in std::mem::take(&mut open) {
+                match routes.target(slot) {
+                    // A flush begins only if it can reach all slots.
+                    Ok(target) if !flushes || may_have_run || routes.are_complete => {
+                        by_target.entry(target).or_default().push(slot)
+                    }
+                    _ => open.push(slot),
+                }
+            }
+            let ticket = routes.receipts_by.as_ref().filter(|_| flushes).map(|state| Ticket {
+                origin,
+                number: 0,
+                epoch: state.last_epoch,
+            });
+            let calls = by_target.iter().map(|(target, slots)| {
+                let list = Call::List { command: Command(command.clone(), version), slots: slots.clone() };
+                self.call_for(
+                    slots[0],
+                    *target,
+                    match ticket {
+                        Some(ticket) => Call::Ticketed(ticket, Box::new(list)),
+                        None => list,
+                    },
+                )
+            });
+            let (responses, mut error) = (join_all(calls).await, None);
+            for (slots, response) in by_target.into_values().zip(responses) {
+                match response {
+                    Ok(Response::Listed { found: Some(Found::Reply(ref reply)), missed, .. })
+                        if let [b'-', text @ ..] = &reply[..] =>
+                    {
+                        may_have_run |= (1..slots.len()).contains(&missed.len());
+                        error = Some(String::from_utf8_lossy(text.trim_ascii_end()).into());
+                    }
+                    Ok(Response::Listed { found, missed, reason: why }) => {
+                        may_have_run |= missed.len() < slots.len() || why.is_empty();
+                        reason = if missed.is_empty() { reason } else { why };
+                        open.extend(missed);
+                        all.extend(found.map(|found| (slots, found)));
+                    }
+                    other => {
+                        may_have_run |= other.err().is_none_or(|lost| lost.is_uncertain);
+                        open.extend(slots);
+                    }
+                }
+            }
+            open.sort_unstable();
+            match (error, open.iter().find(|slot| routes.target(**slot).is_err()).or(open.first())) {
+                (Some(error), _) => break error,
+                (None, None) => return Ok(all),
+                (None, Some(slot)) if !retries.pause().await => break given_up(*slot, &routes, reason),
+                (None, Some(_)) => {}
+            }
+        };
+        Err(if flushes && may_have_run {
+            format!("NOQUORUM The flush may have run in part ({error}), outcome unknown")
+        } else {
+            error
+        })
+    }
+
+    async fn replies(
+        &self,
+        command: &OwnedCommand,
+        version: Version,
+        slots: Vec<SlotId>,
+    ) -> Result<Vec<(Vec<SlotId>, Vec<u8>)>, String> {
+        let reply_of =
+            |(slots, found)| if let Found::Reply(reply) = found { Some((slots, reply.0)) } else { None };
+        Ok(self.ask_primaries(command, version, slots).await?.into_iter().filter_map(reply_of).collect())
+    }
+
+    /// Draws a shard by its number of keys, and asks that one.
+    async fn random_key(
+        &self,
+        command: &OwnedCommand,
+        version: Version,
+        listed: &SlotMask,
+    ) -> Result<Vec<u8>, String> {
+        let size = OwnedCommand::command(command.database, &[b"DBSIZE"]);
+        let mut sizes = self.replies(&size, version, slots_in(0..SlotId::COUNT, listed)).await?;
+        let count = |reply: &[u8]| {
+            parse_i64(reply.get(1..).unwrap_or_default().trim_ascii_end()).unwrap_or(0) as usize
+        };
+        let null = reply_of(version, |out| out.null());
+        loop {
+            let roll = self.handle.enter_own().core.tables.roll();
+            let Some(drawn) = draw(roll, || sizes.iter().map(|(_, reply)| count(reply))) else {
+                return Ok(null);
+            };
+            let replies = self.replies(command, version, sizes.swap_remove(drawn).0).await?;
+            let parts: Vec<_> = replies.into_iter().map(|(_, reply)| (reply, Vec::new())).collect();
+            // Its keys may all have expired.
+            match merge(Merge::Any, version, &parts) {
+                reply if reply == null => {}
+                reply => return Ok(reply),
+            }
+        }
+    }
+
+    async fn scan(
+        &self,
+        command: &OwnedCommand,
+        version: Version,
+        listed: &SlotMask,
+    ) -> Result<Vec<u8>, String> {
+        let argv = command.argv();
+        let mut cursor = parse_cluster_cursor(argv.get(1)).ok_or_else(|| CommandError::Cursor.to_string())?;
+        let options: Vec<_> = argv.skip(2).iter().collect();
+        let count = options.chunks_exact(2).rfind(|option| option[0].eq_ignore_ascii_case(b"COUNT"));
+        let count = count.and_then(|option| parse_i64(option[1])).unwrap_or(10) as usize;
+        let (mut keys, mut visited_total, mut width) = (Vec::new(), 0, SCAN_SLOTS_FIRST);
+        // Past the last slot the cursor is 0, which ends the scan.
+        let mut from = scan_cursor_slot(cursor);
+        cursor = from.map_or(0, |_| cursor);
+        // In a mixed database, the slots below the frontier come first. The home then has all other keys.
+        let frontier = command.database.mixed().map_or(SlotId::COUNT, |(_, frontier)| frontier);
+        let home = scan_cursor_home(command.database, cursor).filter(|_| from.is_some());
+        while let Some(first) = from {
+            let (asked, end) = match home {
+                Some(home) => (home.get()..home.get() + 1, SlotId::COUNT),
+                None => {
+                    let end = frontier.min(first.get().saturating_add(width));
+                    (first.get()..end, end)
+                }
+            };
+            let (mut stop, mut found_keys) = (None::<u64>, Vec::new());
+            for (_, found) in self.ask_primaries(command, version, slots_in(asked, listed)).await? {
+                match found {
+                    Found::Reply(error) => return Ok(error.0),
+                    Found::Scanned { keys, visited, cursor } => {
+                        found_keys.extend(keys);
+                        visited_total += visited;
+                        stop = stop.into_iter().chain(cursor).min();
+                    }
+                }
+            }
+            // What other shards have found beyond the first stop is left to the next call.
+            let last = stop.and_then(scan_cursor_slot).filter(|_| home.is_none());
+            keys.extend(found_keys.into_iter().filter(|key| last.is_none_or(|last| key_slot(key) <= last)));
+            from = SlotId::new(end);
+            cursor = stop.or(from.map(slot_cursor)).unwrap_or(0);
+            if stop.is_some() || visited_total >= count || end == frontier {
+                break;
+            }
+            width = width.saturating_mul(SCAN_SLOTS_GROWTH);
+        }
+        Ok(reply_of(version, |out| {
+            out.array(2);
+            out.bulk(cursor.to_string().as_bytes());
+            out.array(keys.len());
+            keys.iter().for_each(|key| out.bulk(key));
+        }))
+    }
+}

@@ -1,0 +1,223 @@
+//! Blocking commands: a command that finds nothing waits in the queues of its keys, which its shards serve.
+
+use std::collections::BTreeSet;
+use std::future::{Future, pending};
+use std::pin::pin;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use carousel_commands::{Now, awaited_keys, must_wait, reply_still_waiting};
+use carousel_node::clients::Client;
+use carousel_protocol::resp::Version;
+use carousel_protocol::{NodeId, ShardId, SlotId};
+use carousel_runtime::current;
+use carousel_shard::Refusal;
+use carousel_shard::blocking::{Claim, Waiter};
+use carousel_shard::command::{Caller, OwnedCommand, Scope};
+use carousel_shard::receipts::Stamp;
+use futures::StreamExt as _;
+use futures::channel::mpsc::{UnboundedReceiver, unbounded};
+use futures::future::{Either, select};
+
+use super::shard::Wakeup;
+use crate::execute::command::Terms;
+use crate::execute::{Executed, command, reply_of};
+use crate::transaction::footprint::Footprint;
+use crate::transaction::local::Transaction;
+use crate::worker::{KeptShard, ShardHandle, Waits, waits_on};
+
+/// A command that was delayed for at most this long, by locks or earlier requests, counts as executed on arrival.
+pub(crate) const AT_ONCE_NS: u64 = 10_000_000;
+
+/// Whether the client of a delayed command has disconnected, and so must not take an element. A command that runs on
+/// arrival executes even if the client has closed its side.
+pub(crate) fn has_gone(client: &Client, since_ns: u64, now: Now) -> bool {
+    now.mono_ns > since_ns + AT_ONCE_NS && !client.is_there()
+}
+
+/// When a timeout that begins now ends.
+pub(crate) fn deadline_ns(now: Now, timeout_ms: Option<u64>) -> Option<u64> {
+    timeout_ms?.checked_mul(1_000_000)?.checked_add(now.mono_ns)
+}
+
+/// Completes at a monotonic time, or never.
+pub(crate) async fn sleep_until(handle: &ShardHandle, until_ns: Option<u64>) {
+    match until_ns {
+        Some(ns) => current::sleep(Duration::from_nanos(ns.saturating_sub(handle.now().mono_ns))).await,
+        None => pending().await,
+    }
+}
+
+/// The reply to a command whose time is over.
+pub(crate) fn timeout_reply(command: &OwnedCommand, version: Version) -> Vec<u8> {
+    // Also for a move, although its non-blocking nil is a null string.
+    reply_of(version, |out| {
+        if command.spec.id.is_coordination() {
+            reply_still_waiting(command.spec, command.argv(), out)
+        } else {
+            out.null_array()
+        }
+    })
+}
+
+/// The result of executing a blocking command.
+pub(crate) enum Began {
+    Served(Executed),
+    Blocked(Wait),
+}
+
+/// Executes a command on one shard, or blocks its client.
+///
+/// # Errors
+/// As [`command::execute`].
+pub(crate) fn try_begin(
+    handle: &Rc<ShardHandle>,
+    caller: Caller,
+    claim: &Claim,
+    command: &OwnedCommand,
+    scope: Scope,
+    slot: SlotId,
+    mut stamp: Option<Stamp>,
+) -> Result<Began, Refusal> {
+    let mut shard = handle.enter_for(handle.owner(slot), (scope == Scope::Slot).then_some(slot))?;
+    let (mut reply, mut waits) = (Vec::new(), Vec::new());
+    let later = stamp.clone();
+    let terms = Terms { client: caller.client, stamp: stamp.as_mut(), ..Terms::default() };
+    let request = caller.request(command.spec, slot, command.argv());
+    let executed = command::execute(&mut shard, handle.now(), scope, request, terms, &mut reply, |wait| {
+        waits.push(wait)
+    });
+    shard.end_batch();
+    executed?;
+    let waits = waits_on(shard.id, waits);
+    if !must_wait(command.spec, &reply, caller.version) {
+        return Ok(Began::Served((reply, waits)));
+    }
+    let kept = KeptShard::new(handle, shard);
+    let mut wait = Wait::new(handle, claim, command, caller.version);
+    wait.seen = waits;
+    if let Some(stamp) = later {
+        kept.enter().core.blocked.set_stamp(wait.id, stamp);
+    }
+    Ok(Began::Blocked(wait))
+}
+
+/// As [`try_begin`], under the locks of the command's slots. `None` if the client has left during the wait for them.
+pub(crate) async fn begin(
+    handle: &Rc<ShardHandle>,
+    caller: Caller,
+    claim: &Claim,
+    command: &OwnedCommand,
+    is_gone: impl Fn() -> bool,
+) -> Result<Option<Began>, Refusal> {
+    let footprint = Footprint::of_command(handle, command.spec, command.argv()).with_locks();
+    let mut transaction = Transaction::begin(handle, caller, footprint).await?;
+    let wait = match (!is_gone()).then(|| transaction.reply_to(command)) {
+        Some(reply) if !must_wait(command.spec, &reply, caller.version) => {
+            return Ok(Some(Began::Served((reply, transaction.finish()))));
+        }
+        nothing => nothing.map(|_| Wait::new(handle, claim, command, caller.version)),
+    };
+    drop(transaction.finish());
+    Ok(wait.map(Began::Blocked))
+}
+
+/// A blocked client's places in the queues of its keys. Dropping it takes the client out of them.
+pub(crate) struct Wait {
+    handle: Rc<ShardHandle>,
+    id: u64,
+    pub(crate) claim: Claim,
+    /// The commits of the state in which [`try_begin`] has found nothing.
+    seen: Waits,
+    wakeups: UnboundedReceiver<Wakeup>,
+    shards: BTreeSet<ShardId>,
+    is_coordination: bool,
+}
+
+impl Wait {
+    /// The caller has kept the keys' shard, or has had their slots locked, since the command found nothing.
+    fn new(handle: &Rc<ShardHandle>, claim: &Claim, command: &OwnedCommand, version: Version) -> Self {
+        static LAST_ID: AtomicU64 = AtomicU64::new(0);
+        let (argv, owner) = (command.argv(), |key: &[u8]| handle.owner(command.database.slot_of(key)));
+        let (id, is_coordination) =
+            (LAST_ID.fetch_add(1, Ordering::Relaxed), command.spec.id.is_coordination());
+        let shards: BTreeSet<_> = match is_coordination {
+            true => BTreeSet::from([owner(argv.get(1))]),
+            false => awaited_keys(command.spec, argv).map(|index| owner(argv.get(index))).collect(),
+        };
+        let (whole, (wakeup, wakeups)) = ((shards.len() > 1).then(|| Arc::new(command.clone())), unbounded());
+        for &shard in &shards {
+            let request =
+                if whole.is_some() { command.waiting_on(|key| owner(key) == shard) } else { command.clone() };
+            handle.enter(shard).block(
+                Waiter { connection: id, claim: claim.clone(), request, whole: whole.clone(), version },
+                wakeup.clone(),
+            );
+        }
+        Self {
+            handle: handle.clone(),
+            id,
+            claim: claim.clone(),
+            seen: Waits::new(),
+            wakeups,
+            shards,
+            is_coordination,
+        }
+    }
+
+    /// Waits on this thread's shard for an [offer](carousel_shard::view::Blocking::await_ready). `id` is a random number of the client's node.
+    pub(crate) fn for_offer(
+        handle: &Rc<ShardHandle>,
+        node: Option<NodeId>,
+        id: u64,
+        claim: Claim,
+        request: OwnedCommand,
+    ) -> Self {
+        let (wakeup, wakeups) = unbounded();
+        handle.enter_own().await_ready(
+            Waiter { connection: id, claim: claim.clone(), request, whole: None, version: Version::Resp2 },
+            node,
+            wakeup,
+        );
+        Self {
+            handle: handle.clone(),
+            id,
+            claim,
+            seen: Waits::new(),
+            wakeups,
+            shards: [handle.id].into(),
+            is_coordination: false,
+        }
+    }
+
+    /// Takes the client out of the queues. Returns what a reply waits for that says that the keys had nothing.
+    pub(crate) fn end(mut self) -> Waits {
+        std::mem::take(&mut self.seen)
+    }
+
+    /// Waits until the client is served. `None` if `end` completes first. It never returns once `CLIENT UNBLOCK` has the claim.
+    pub(crate) async fn served(
+        &mut self,
+        end: impl Future<Output = ()>,
+    ) -> Option<Result<Executed, Refusal>> {
+        let wakeup = match (select(self.wakeups.next(), pin!(end)).await, self.shards.first()) {
+            (Either::Left((wakeup, _)), _) => wakeup,
+            // The reply depends on the slot's state and waits for its commit, so the shard makes it.
+            (Either::Right((_, wakeup)), Some(&shard)) if self.is_coordination => {
+                self.handle.enter_when_free(shard).await.time_out(self.id);
+                wakeup.await
+            }
+            (Either::Right(_), _) if self.claim.take() => None,
+            (Either::Right((_, wakeup)), _) => wakeup.await,
+        };
+        wakeup.map(|Wakeup { reply, waits, refusal }| refusal.map_or(Ok((reply, waits)), Err))
+    }
+}
+
+impl Drop for Wait {
+    fn drop(&mut self) {
+        self.shards.iter().for_each(|shard| self.handle.unblock(*shard, self.id));
+    }
+}

@@ -1,0 +1,5 @@
+//! Carries published messages between nodes.
+
+pub(crate) mod collected;
+pub(crate) mod ordered;
+mod subscriptions;

@@ -1,0 +1,343 @@
+//! Requests that may need other nodes. [`super`] executes them.
+
+use std::sync::Arc;
+
+use carousel_admin::counts_cluster_keys;
+use carousel_commands::Now;
+use carousel_node::clients::TrackingHandle;
+use carousel_protocol::SlotId;
+use carousel_protocol::command_table::{CommandId, CommandSpec, Flags, Group};
+use carousel_protocol::resp::Argv;
+use carousel_relay::{ClientMarks, Fate, Options, Reach, RequestId, Traits};
+use carousel_shard::command::{Caller, OwnedCommand, Scope};
+use carousel_shard::databases::needs_proxy_port;
+use carousel_shard::{Refusal, Request};
+use futures::FutureExt as _;
+
+use super::{Relay, describe};
+use crate::connection::input::Input;
+use crate::connection::outbox::Outbox;
+use crate::connection::request::{Begun, Flow, later, refused};
+use crate::connection::serve::Connection;
+use crate::connection::work::Task;
+use crate::execute::observe::Observer;
+use crate::execute::session::execute_in_session;
+use crate::execute::{each_shard, error_reply};
+use crate::plan::{Plan, Relayed, Target, is_script, route};
+
+/// What a request on several slots counts towards the bound of its connection. Few of those run at a time.
+const TRANSACTION_BYTES: usize = 16 << 10;
+/// The same for a message, which needs a call to each node.
+const MESSAGE_BYTES: usize = 1 << 10;
+const NO_MAP: &str = "CLUSTERDOWN This node has restarted, and has not reached its cluster yet";
+const REMOVED: &str = "CLUSTERDOWN This node has been removed from its cluster. Connect to another node";
+
+impl Connection {
+    /// Executes a request that is not queued for `EXEC`.
+    pub(crate) fn run_relayed(
+        &mut self,
+        now: Now,
+        relayed: Relayed,
+        spec: &'static CommandSpec,
+        argv: Argv<'_>,
+    ) -> Flow {
+        if let Relayed::Slot(slot) = relayed
+            && self.session.reads_copies()
+            && let Some(flow) = self.read_at_copy(now, slot, spec, argv)
+        {
+            return flow;
+        }
+        self.copy_reads.interrupt();
+        let described = match relayed {
+            Relayed::Slot(slot) if !self.flushes_indexes(spec) => {
+                match self.run_directly(now, slot, spec, argv) {
+                    Some(begun) => return Ok(begun),
+                    None => (Reach::Slot(slot), Traits::of(spec)),
+                }
+            }
+            Relayed::Publish if !self.is_monitored() => self.describe_message(),
+            Relayed::Subscribe if self.router.is_listening() && self.outbox.is_relay_idle() => {
+                return self.run_in_session(now, spec, argv);
+            }
+            Relayed::Atomic if let Some(behind) = self.behind_subscriptions() => return Ok(behind),
+            Relayed::Atomic => match describe(&self.handle, [(spec, argv, self.database)].into_iter(), &[]) {
+                Ok(described) => described,
+                Err(_) if let Some(behind) = self.behind_execution(self.is_monitored()) => return Ok(behind),
+                Err(text) => {
+                    self.observer.show(&self.handle, (spec, argv, self.database), false);
+                    return self.fail(&text);
+                }
+            },
+            Relayed::Blocking if let Some(behind) = self.behind_execution(self.is_monitored()) => {
+                return Ok(behind);
+            }
+            Relayed::Blocking => return self.run_blocking(now, spec, Target::Several, argv),
+            Relayed::Refused(text) => return refused(text),
+            _ => return later(Task::Relayed(relayed)),
+        };
+        let has_options =
+            is_script(spec) && (self.session.login.limits.is_some() || self.observer.is_tracking());
+        if is_script(spec)
+            && let Some(place) = self.direct_transaction(now, &described, (spec, argv), &[])
+        {
+            let options = self.user_name().map(|user| Options { user: Some(user), ..Options::default() });
+            return self.run_transaction_directly(now, (place, described.1), (spec, argv), options);
+        }
+        self.pass_on(described, (spec, argv), has_options.then(Options::default));
+        Ok(Begun::PassedOn)
+    }
+
+    /// Whether the primaries of unsharded databases send the messages of their requests.
+    pub(crate) fn primaries_publish(&self) -> bool {
+        self.handle.has_other_members() && self.router.routes().is_one_server
+    }
+
+    /// A `PUBLISH` behind a request that publishes at the primary goes the same way. Otherwise each would wait for the other's reply.
+    fn describe_message(&self) -> (Reach, Traits) {
+        match self.with_relay(|relay| relay.publishing) {
+            Some((_, slot)) if self.database.home() == Some(slot) && self.primaries_publish() => {
+                (Reach::Slot(slot), Traits::default().with_message())
+            }
+            _ => (Reach::Message, Traits::default()),
+        }
+    }
+
+    /// Refuses a command on keys of an unsharded or mixed database, unless the client has sent `CLIENT FORWARD ON`.
+    #[cold]
+    pub(crate) fn run_unsharded_on_client_port(
+        &mut self,
+        spec: &'static CommandSpec,
+        slot: Option<SlotId>,
+        argv: Argv<'_>,
+    ) -> Flow {
+        match route(spec, argv, slot, Caller { database: self.database, ..self.caller() }, &self.view) {
+            Plan::Data(Target::One(_, Scope::Slot, slot))
+                if self.session.forwards && !self.multi.is_open() =>
+            {
+                if self.session.write_quorum.is_some() {
+                    self.admit_write_quorum(spec)?;
+                }
+                self.run_relayed(self.handle.now(), Relayed::Slot(slot), spec, argv)
+            }
+            _ => refused(needs_proxy_port(self.database)),
+        }
+    }
+
+    /// Holds up a request that depends on the mode of its database, for at most `write-timeout`.
+    #[cold]
+    pub(crate) fn await_map(&mut self, now: Now, plan: Plan, spec: &CommandSpec) -> Result<(), Refusal> {
+        use Relayed::{AllKeys, Atomic, Batch, Blocking, Search, Slot};
+        if !matches!(plan, Plan::Relayed(Slot(_) | Atomic | Blocking | Batch | AllKeys | Search))
+            && !matches!(spec.id, CommandId::Watch | CommandId::Exec)
+        {
+            return Ok(());
+        }
+        if self.handle.node.map().has_left() {
+            // Most clients try another address only after a disconnect.
+            self.session.closing = true;
+            return Err(Refusal::Answer(REMOVED.into()));
+        }
+        if now.mono_ns < self.input_since_ns.unwrap_or(now.mono_ns) + self.handle.settings().commit_timeout_ns
+        {
+            return Err(Refusal::Locked);
+        }
+        match spec.id {
+            CommandId::Exec => self.discard_transaction(),
+            // Its `EXEC` fails if it gets the mode wrong.
+            CommandId::Watch => return Ok(()),
+            _ => {}
+        }
+        Err(Refusal::Unavailable(NO_MAP.into()))
+    }
+
+    /// `MONITOR` shows a relayed command once it has run. To keep the order of its lines, other commands wait for that.
+    pub(crate) fn is_monitored(&self) -> bool {
+        !self.handle.node.monitors.is_empty()
+    }
+
+    /// What a command without keys, or `WATCH`, must wait for, if it could tell that it has overtaken relayed requests.
+    #[inline]
+    pub(crate) fn behind_relayed(&self, spec: &CommandSpec, argv: Argv<'_>) -> Option<Begun> {
+        if spec.id == CommandId::Exec
+            && let Some(behind) = self.behind_subscriptions()
+        {
+            return Some(behind);
+        }
+        if self.outbox.is_relay_idle() {
+            return None;
+        }
+        let is_own = matches!(spec.id.group(), Group::Connection | Group::Transactions)
+            || matches!(spec.id, CommandId::Time | CommandId::Wait);
+        if !is_own || self.session.subscriber.is_some() && spec.id.group() == Group::Connection {
+            return Some(Begun::Behind(Outbox::is_relay_idle));
+        }
+        let stops_clients = spec.id == CommandId::Client && spec.flags_for(argv).contains(Flags::ADMIN);
+        self.behind_execution(spec.id == CommandId::Watch || stops_clients || self.is_monitored())
+    }
+
+    fn behind_execution(&self, applies: bool) -> Option<Begun> {
+        (applies && !self.outbox.is_executed()).then_some(Begun::Behind(Outbox::is_executed))
+    }
+
+    #[inline]
+    pub(crate) fn with_relay<T>(&self, work: impl FnOnce(&mut Relay) -> T) -> T {
+        let new =
+            || Relay::new(&self.router, Some(Arc::clone(&self.session.client)), Observer::of(&self.session));
+        work(self.outbox.relay.borrow_mut().get_or_insert_with(new))
+    }
+
+    /// See [`Options::user`].
+    fn user_name(&self) -> Option<String> {
+        self.session.login.limits.as_ref().map(|account| account.name.clone())
+    }
+
+    /// See [`ClientMarks::author`].
+    #[inline]
+    fn author(&self) -> Option<u64> {
+        let author = self.session.tracking.as_ref().and_then(TrackingHandle::author);
+        author.filter(|_| self.router.routes().is_one_server)
+    }
+
+    /// Relays a request. Options also get what its scripts need to know of the client.
+    #[inline]
+    pub(crate) fn relay(
+        &self,
+        (reach, mut traits): (Reach, Traits),
+        (spec, argv): (&'static CommandSpec, Argv<'_>),
+        mut options: Option<Options>,
+    ) -> RequestId {
+        traits.write_quorum = self.session.write_quorum.filter(|_| traits.writes);
+        self.copy_reads.interrupt();
+        let slot = if let Reach::Slot(slot) = reach { slot } else { self.view.own_slot };
+        let author = self.author().filter(|_| traits.writes);
+        if author.is_some() || traits.carries_messages {
+            options.get_or_insert_default();
+        }
+        self.with_relay(|relay| {
+            if let Some(options) = &mut options {
+                options.client = ClientMarks {
+                    author,
+                    publication: traits.carries_messages.then(|| relay.sender.next_name()),
+                };
+                let tracker = self.observer.tracker.clone().filter(|tracker| tracker.tracks_reads);
+                options.tracks_reads = tracker.is_some();
+                // An `EXEC` has chosen its user, because it may log in.
+                if spec.id != CommandId::Exec {
+                    options.user = self.user_name();
+                }
+                relay.observer.tracker = tracker.or(relay.observer.tracker.take());
+            }
+            relay.add((reach, traits), self.relayed_request(spec, slot, argv), options.as_ref())
+        })
+    }
+
+    #[inline]
+    pub(crate) fn relayed_request<'a>(
+        &self,
+        spec: &'static CommandSpec,
+        slot: SlotId,
+        argv: Argv<'a>,
+    ) -> Request<'a> {
+        // The commands of an `EXEC` have their own databases.
+        let database = if spec.id == CommandId::Exec { self.database.plain() } else { self.database };
+        Caller { database, ..self.caller() }.request(spec, slot, argv)
+    }
+
+    /// As [`Self::relay`], and leaves a place for the reply in the batch.
+    #[inline]
+    pub(crate) fn pass_on(
+        &mut self,
+        described: (Reach, Traits),
+        command: (&'static CommandSpec, Argv<'_>),
+        options: Option<Options>,
+    ) -> RequestId {
+        self.batch.request_bytes += match described.0 {
+            Reach::Slot(_) => 0,
+            Reach::Message => MESSAGE_BYTES,
+            Reach::Slots(_) | Reach::Any => TRANSACTION_BYTES,
+        };
+        match &described {
+            (_, traits) if !traits.writes => {}
+            (Reach::Slot(slot), traits) if !traits.may_widen => self.note_relayed_write(Some(*slot)),
+            (Reach::Slots(slots), _) => slots.iter().for_each(|slot| self.note_relayed_write(Some(*slot))),
+            _ => self.note_relayed_write(None),
+        }
+        let id = self.relay(described, command, options);
+        self.batch.add_relayed(id);
+        id
+    }
+
+    pub(crate) fn has_relayed_reply(&self, id: RequestId) -> bool {
+        self.with_relay(|relay| relay.sender.first_answer().is_some_and(|answered| answered.id == id))
+    }
+
+    /// Awaits the reply to a relayed request that has no place in a batch.
+    pub(crate) async fn relayed_reply(&self, id: RequestId, input: &mut Input) -> (Vec<u8>, Fate) {
+        self.until(input, |_| self.has_relayed_reply(id)).await;
+        let mut reply = Vec::new();
+        let fate = self.with_relay(|relay| relay.take(id, &mut reply));
+        (reply, fate.expect("it has its reply"))
+    }
+
+    /// Executes a command that is neither relayed nor part of a transaction. All earlier requests have ended.
+    pub(crate) async fn execute_apart(&mut self, command: &OwnedCommand, plan: Plan) -> Vec<u8> {
+        let (router, caller, mut reply) = (self.router.clone(), self.caller(), Vec::new());
+        if let Some(scoped) = self.scoped(command.spec, command.argv()) {
+            return Box::pin(router.execute_scoped(scoped, command, &mut self.session, true)).await;
+        }
+        match plan {
+            Plan::Relayed(Relayed::Slot(_)) => {
+                let command = OwnedCommand::of(command.spec, self.database, command.argv());
+                let execution =
+                    router.execute_all([command.clone()].into_iter()).map(|replies| replies.concat());
+                return self.with_write_quorum(&command, Box::pin(execution)).await;
+            }
+            Plan::Relayed(Relayed::Batch) => {
+                let caller = Caller { client: self.author().unwrap_or(0), ..caller };
+                return self
+                    .with_write_quorum(command, Box::pin(router.execute_batch(caller, command)))
+                    .await;
+            }
+            Plan::Relayed(Relayed::AllKeys) => {
+                let slots = self.listed_slots(command.spec.id);
+                return self
+                    .with_write_quorum(
+                        command,
+                        Box::pin(router.execute_on_all(command, caller.version, &slots)),
+                    )
+                    .await;
+            }
+            Plan::Relayed(Relayed::Search) => {
+                // After `CLIENT FORWARD ON`, the client port also serves an unsharded database.
+                let caller = Caller { database: self.database, ..caller };
+                let command = OwnedCommand::of_caller(caller, command.spec, command.argv());
+                return router.execute_search(caller, &command).await;
+            }
+            Plan::Relayed(Relayed::Nodes) => {
+                return router.execute_on_nodes(command, &mut self.session).await;
+            }
+            Plan::Relayed(Relayed::Publish) => return router.publish(command, None).await,
+            Plan::Relayed(Relayed::Refused(text)) => return error_reply(text),
+            Plan::Relayed(Relayed::Track) if let Some(text) = router.tracking_refusal() => {
+                return error_reply(&text);
+            }
+            Plan::Relayed(Relayed::Subscribe) if !router.is_listening() => router.listen().await,
+            Plan::Report => {
+                if command.spec.id == CommandId::Info && counts_cluster_keys(command.argv(), &self.session) {
+                    Box::pin(router.refresh_key_counts()).await;
+                }
+                each_shard::publish_metrics(&self.handle).await;
+            }
+            _ => {}
+        }
+        let _stand_in = match plan {
+            Plan::Relayed(Relayed::Track) => Box::pin(router.find_receiver(command.argv())).await,
+            _ => None,
+        };
+        execute_in_session(command, &mut self.session, &self.handle, &mut reply, self.handle.now());
+        if plan == Plan::Relayed(Relayed::Track) && self.session.tracking.is_some() {
+            router.follow_changes().await;
+        }
+        reply
+    }
+}

@@ -1,0 +1,231 @@
+//! Calls and their responses. They are part of the peer protocol: add enum variants only at the end.
+
+use std::collections::BTreeMap;
+
+use carousel_cluster::SlotMask;
+use carousel_commands::keyspace::databases::DatabaseKeys;
+use carousel_node::clients::{FeedCursor, Invalidations};
+use carousel_protocol::resp::Version;
+use carousel_protocol::{NodeId, SlotId};
+use carousel_relay::report::{Report, Wanted};
+use carousel_search::{Part, Task};
+use carousel_shard::command::OwnedCommand;
+use carousel_shard::distributed::{Blob, Delivery, Step, resp_version};
+use carousel_shard::receipts::{Inquiry, Settled, Ticket};
+use carousel_shard::slot_list::Found;
+use serde::{Deserialize, Serialize};
+
+/// What a router asks of a shard. [`super::legacy`] explains the variants that begin with `Old`.
+#[derive(Serialize, Deserialize)]
+pub(crate) enum Call {
+    OldPipeline(Blob),
+    OldSteps {
+        steps: Vec<Step>,
+        wait_ns: u64,
+    },
+    OldRun(Box<super::legacy::Run>),
+    /// Executes a `CO.LOCK` or `CO.WATCH`, which blocks for at most `timeout_ms`. The response is `One`, with its reply.
+    Await {
+        command: Command,
+        timeout_ms: Option<u64>,
+    },
+    /// A command on all keys, for these slots. The response is `Listed`.
+    List {
+        command: Command,
+        slots: Vec<SlotId>,
+    },
+    /// A command that needs no key. The response is `One`, with its reply.
+    Node(Command),
+    /// This node has subscribers that relay. The response is `One`.
+    Listen(NodeId),
+    /// Ends the waiting call with the same number. It has no response.
+    Cancel,
+    /// The response is `One`, with each pattern that has a subscriber on this node.
+    Patterns,
+    /// A flush, with its ticket.
+    Ticketed(Ticket, Box<Call>),
+    /// Asks what has become of requests with tickets. The response is `Settled`.
+    Settle(Vec<Inquiry>),
+    OldPop {
+        command: Command,
+        timeout_ms: Option<u64>,
+    },
+    /// Waits a while for keys to change after this cursor. The response is `Changes`.
+    Changes(Option<FeedCursor>),
+    /// A task on a search index. The response is `Searched`.
+    Search(Box<Search>),
+    /// Requests on one slot each. The response is `Results`.
+    Batch(RelayedBatch),
+    /// Steps of a transaction, each of which may wait for so long. The response is `Steps`.
+    Steps {
+        steps: Vec<Step>,
+        wait_ns: u64,
+    },
+    /// Waits in the queues of a blocking command's keys until one is ready. The response is `One`.
+    AwaitOffer {
+        waiter: u64,
+        command: OwnedCommand,
+    },
+    /// That waiter will not take its offer. The response is `One`.
+    Withdraw(u64),
+    /// Waits until so many copies have what these slots have now. The response is `Copies`.
+    AwaitCopies {
+        slots: SlotMask,
+        copies: Copies,
+        wanted: usize,
+    },
+    /// Asks for the keys of each database in the slots that the node leads. The response is `KeyCounts`.
+    KeyCounts(crate::all_nodes::key_counts::Freshness),
+    /// As `Settle`, but a slot's receipts count only once so many copies have them.
+    SettleOnCopies(Vec<Inquiry>, u8),
+    /// As `Changes`. The response is `AuthoredChanges`.
+    AuthoredChanges(Option<FeedCursor>),
+    /// Invalidations for the client with this id. The response is `IsConnected`.
+    Invalidate(u64, Invalidations),
+    /// Messages for the node's subscribers. The response is `One`.
+    Publish(Vec<crate::pubsub::ordered::Messages>),
+    /// A part of a command under `server-scope cluster`. The response is `Scope`.
+    Scope(Box<crate::all_nodes::scope::Question>),
+    /// As `Steps`, for a client with `NOLOOP`: see [`carousel_relay::ClientMarks::author`].
+    AuthoredSteps {
+        steps: Vec<Step>,
+        wait_ns: u64,
+        author: u64,
+    },
+}
+
+/// Which copies of a slot are counted.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Copies {
+    Replicas,
+    SyncedReplicas,
+    SyncedPrimary,
+}
+
+impl Call {
+    /// Whether it may wait for a key or a replica, until it is cancelled.
+    pub(super) fn awaits(&self) -> bool {
+        match self {
+            Self::Ticketed(_, call) => call.awaits(),
+            call => matches!(
+                call,
+                Self::Await { .. } | Self::AwaitOffer { .. } | Self::OldPop { .. } | Self::AwaitCopies { .. }
+            ),
+        }
+    }
+}
+
+/// A command, and the protocol version of its reply.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Command(pub(crate) OwnedCommand, #[serde(with = "resp_version")] pub(crate) Version);
+
+/// A batch for another node.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct RelayedBatch {
+    pub(super) batch: carousel_relay::Batch,
+    /// The scripts that it names, by their digests. Each node has its own cache.
+    pub(super) sources: BTreeMap<Blob, Blob>,
+    pub(super) wanted: Wanted,
+}
+
+/// What has become of a step.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Stepped {
+    pub(crate) delivery: Delivery,
+    /// See [`carousel_shard::Refusal::aborts_exec`].
+    pub(crate) aborts_exec: bool,
+    pub(crate) spent_ns: u64,
+}
+
+/// A task on an index, for some slots.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Search {
+    /// The client's command.
+    pub(crate) command: OwnedCommand,
+    /// Names the index and its definition.
+    pub(crate) fingerprint: u64,
+    pub(crate) slots: SlotMask,
+    pub(crate) task: Task,
+    pub(crate) timeout_ns: u64,
+}
+
+/// See [`Call`].
+#[derive(Serialize, Deserialize)]
+pub(crate) enum Response {
+    OldPipeline(Blob),
+    OldSteps(Vec<Delivery>),
+    One(Delivery),
+    /// The result for the slots that are served, the other slots, and why. Without a reason, they may have executed it.
+    Listed {
+        found: Option<Found>,
+        missed: Vec<SlotId>,
+        reason: String,
+    },
+    /// In the order of the inquiries. `None` for a slot that is not served there.
+    Settled(Vec<Option<Settled>>),
+    /// See [`carousel_node::clients::Changes`].
+    Changes {
+        keys: Option<Vec<(SlotId, Blob)>>,
+        cursor: FeedCursor,
+    },
+    /// The part for the slots that are served, which those are, and why others are not.
+    Searched {
+        result: Result<(Box<Part>, SlotMask), carousel_search::Error>,
+        reason: String,
+    },
+    Results(Blob, Report),
+    /// In the order of the steps.
+    Steps(Vec<Stepped>),
+    /// The least count of any slot. `None` if one is not served there.
+    Copies(Option<usize>),
+    /// `None` from a node that has not loaded its keys, or does not know its slots yet.
+    KeyCounts(Option<Vec<DatabaseKeys>>),
+    /// As `Changes`, with the author of each.
+    AuthoredChanges {
+        keys: Option<Vec<(SlotId, Blob, u64)>>,
+        cursor: FeedCursor,
+    },
+    /// Whether the node has that client.
+    IsConnected(bool),
+    Scope(Box<crate::all_nodes::scope::Answer>),
+}
+
+/// A [`Response::Results`] that does not own its bytes.
+pub(super) struct BorrowedResults<'a>(&'a [u8]);
+
+impl<'a> BorrowedResults<'a> {
+    /// The number of that variant.
+    const VARIANT: u8 = 7;
+
+    pub(super) fn encode(results: &'a [u8], report: &'a Report) -> impl Serialize {
+        (Self::VARIANT, Self(results), report)
+    }
+
+    /// `None` for any other response.
+    pub(crate) fn decode(body: &'a [u8]) -> Option<(&'a [u8], Report)> {
+        postcard::from_bytes(body.strip_prefix(&[Self::VARIANT])?).ok()
+    }
+}
+
+impl Serialize for BorrowedResults<'_> {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_bytes(self.0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use carousel_protocol::command_table::CommandId;
+
+    use super::*;
+
+    #[test]
+    fn borrowed_results_have_the_bytes_of_their_response() {
+        let (results, mut report) = (vec![7; 300], Report::default());
+        report.count(CommandId::Get.into(), 1000);
+        let body = postcard::to_extend(&BorrowedResults::encode(&results, &report), Vec::new()).unwrap();
+        let (decoded, report) = BorrowedResults::decode(&body).unwrap();
+        assert_eq!((decoded, report.totals.len()), (&results[..], 1));
+        assert_eq!(postcard::to_extend(&Response::Results(Blob(results), report), Vec::new()).unwrap(), body);
+    }
+}

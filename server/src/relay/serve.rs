@@ -1,0 +1,266 @@
+//! Executes a call on the thread of its shard. Every wait here is bounded, except those for a key.
+
+use std::rc::Rc;
+
+use carousel_admin::control_request::{ControlRequest, SaveRequest};
+use carousel_commands::{DirtyFlag, Now, is_flush};
+use carousel_protocol::command_table::CommandId;
+use carousel_protocol::{NodeId, ShardId, SlotId};
+use carousel_relay::not_served;
+use carousel_runtime::{clock, current};
+use carousel_shard::Refusal;
+use carousel_shard::distributed::{Answer, Blob, Delivery, Step, StepContext, Undelivered};
+use carousel_shard::receipts::{Inquiry, Settled, Stamp};
+use carousel_shard::slot_list::{Found, Listed};
+use futures::channel::oneshot;
+
+use super::message::{Call, Command, Copies, Response, Stepped};
+use super::replicas::await_own_copies;
+use crate::blocking::offers::{await_offer, execute_blocking};
+use crate::execute::observe::note_flush;
+use crate::execute::{CANNOT_SAVE, error_reply};
+use crate::worker::{ShardHandle, waits_on};
+
+/// How long a request waits for its slot or key before it goes back to its client's node, which sends it again.
+pub(crate) const WAIT_NS_MAX: u64 = 500_000_000;
+
+/// What a call knows of its sender.
+pub(crate) struct Origin {
+    /// `None` for this node.
+    pub(crate) sender: Option<NodeId>,
+    /// Set when its link has ended or has been replaced.
+    pub(crate) is_fenced: DirtyFlag,
+    /// Fails when the sender stops waiting.
+    pub(crate) cancelled: oneshot::Receiver<()>,
+}
+
+pub(crate) async fn execute(handle: Rc<ShardHandle>, call: Call, mut origin: Origin) -> Response {
+    handle.refresh_settings();
+    let (ticket, call) = match call {
+        Call::Ticketed(ticket, call) => (Some(ticket), *call),
+        call => (None, call),
+    };
+    let stamp = || Stamp::new(ticket, origin.is_fenced.clone());
+    let response = match call {
+        Call::Steps { steps, wait_ns } => Response::Steps(
+            Box::pin(execute_steps(&handle, handle.id, &steps, wait_ns, origin.is_fenced, 0)).await,
+        ),
+        Call::AuthoredSteps { steps, wait_ns, author } => Response::Steps(
+            Box::pin(execute_steps(&handle, handle.id, &steps, wait_ns, origin.is_fenced, author)).await,
+        ),
+        Call::AwaitOffer { waiter, command } => {
+            Response::One(Box::pin(await_offer(&handle, waiter, command, origin)).await)
+        }
+        Call::Withdraw(waiter) => {
+            handle.enter_own().withdraw(waiter);
+            Response::One(Ok(Answer::Done))
+        }
+        Call::Await { command, timeout_ms } if command.0.spec.id.is_coordination() => {
+            Response::One(Box::pin(execute_blocking(&handle, (command, timeout_ms), stamp(), origin)).await)
+        }
+        Call::AwaitCopies { slots, copies, wanted } => {
+            let is_over = || origin.cancelled.try_recv().is_err() || origin.is_fenced.is_set();
+            Response::Copies(Box::pin(await_own_copies(&handle, &slots, copies, wanted, is_over)).await)
+        }
+        Call::Changes(cursor) => Box::pin(crate::all_nodes::tracking::serve(&handle, cursor)).await,
+        Call::AuthoredChanges(cursor) => {
+            Box::pin(crate::all_nodes::tracking::serve_authored(&handle, cursor)).await
+        }
+        Call::Invalidate(id, invalidations) => crate::all_nodes::redirect::serve(&handle, id, &invalidations),
+        Call::Publish(messages) => {
+            crate::pubsub::ordered::deliver(&handle, &messages);
+            Response::One(Ok(Answer::Done))
+        }
+        Call::Settle(inquiries) => Response::Settled(Box::pin(settle(&handle, &inquiries, None)).await),
+        Call::SettleOnCopies(inquiries, copies) => {
+            Response::Settled(Box::pin(settle(&handle, &inquiries, Some(copies))).await)
+        }
+        Call::List { command, slots } => Box::pin(list(&handle, command, slots, stamp())).await,
+        Call::Scope(question) => {
+            Response::Scope(Box::new(Box::pin(crate::all_nodes::scope::serve(&handle, *question)).await))
+        }
+        Call::Search(search) => Box::pin(crate::search::calls::serve(&handle, *search)).await,
+        Call::Node(Command(command, version)) => {
+            Response::One(one_reply(crate::all_nodes::commands::serve(&handle, &command, version)))
+        }
+        Call::KeyCounts(freshness) => {
+            Response::KeyCounts(Box::pin(crate::all_nodes::key_counts::serve(&handle, freshness)).await)
+        }
+        Call::Listen(node) => {
+            handle.node.pubsub.forward_events_to(node);
+            Response::One(Ok(Answer::Done))
+        }
+        Call::Patterns => Response::One(Ok(Answer::Replies(
+            crate::all_nodes::commands::patterns(&handle).map(Blob).collect(),
+        ))),
+        call => Box::pin(super::legacy::serve(&handle, call, stamp(), origin)).await,
+    };
+    handle.enter_own().end_batch();
+    response
+}
+
+pub(crate) fn one_reply(reply: Vec<u8>) -> Delivery {
+    Ok(Answer::Replies(vec![Blob(reply)]))
+}
+
+pub(crate) fn unconfirmed(slot: SlotId) -> Delivery {
+    Err(Undelivered { reason: not_served(slot, "too few of its replicas have answered"), is_uncertain: true })
+}
+
+/// What keeps the node's own clients waiting applies to a request from a proxy too.
+#[inline]
+pub(crate) fn refusal_of_node(
+    handle: &ShardHandle,
+    now: Now,
+    shard: ShardId,
+    slot: SlotId,
+    writes: bool,
+) -> Result<(), Refusal> {
+    let node = &handle.node;
+    Err(if handle.owner(slot) != shard {
+        Refusal::Unavailable("TRYAGAIN The primary has restarted with another number of shards".into())
+    } else if handle.is_node_loading() {
+        Refusal::Unavailable("LOADING The slot's primary is loading its data".into())
+    } else if node.scripts.running.is_busy() {
+        Refusal::Unavailable(node.scripts.running.busy_error().into())
+    } else if writes && node.pause.kind(now.unix_ms).is_some() {
+        Refusal::Park("TRYAGAIN The slot's primary has paused writes".into())
+    } else if writes && node.cannot_save() {
+        Refusal::NoStorage(CANNOT_SAVE.into())
+    } else {
+        return Ok(());
+    })
+}
+
+/// `author` is the client whose writes these are, or 0.
+pub(super) async fn execute_steps(
+    handle: &ShardHandle,
+    shard: ShardId,
+    steps: &[Step],
+    wait_ns: u64,
+    is_sender_gone: DirtyFlag,
+    author: u64,
+) -> Vec<Stepped> {
+    /// Steps that are executed before the thread's other tasks run.
+    const STEPS_AT_ONCE: usize = 256;
+    let mut context = StepContext::new(is_sender_gone);
+    let until_ns = handle.now().mono_ns + wait_ns.min(WAIT_NS_MAX);
+    let mut results: Vec<_> = steps
+        .iter()
+        .map(|_| (Stepped { delivery: Ok(Answer::Done), aborts_exec: false, spent_ns: 0 }, Vec::new()))
+        .collect();
+    let mut open: Vec<_> = (0..steps.len()).collect();
+    while !open.is_empty() {
+        for (count, index) in std::mem::take(&mut open).into_iter().enumerate() {
+            if count % STEPS_AT_ONCE == STEPS_AT_ONCE - 1 {
+                current::yield_now().await;
+            }
+            let (now, step) = (handle.now(), &steps[index]);
+            let executed = refusal_of_node(handle, now, shard, step.slot, step.action.begins_write())
+                .and_then(|()| {
+                    let mut shard = handle.enter_for(shard, None)?;
+                    let (core, log) = shard.core_and_log();
+                    let executed = core.on_behalf_of(author, |core| {
+                        core.transactions().execute_step(now, step, &mut context, &|bytes| log.reserve(bytes))
+                    });
+                    shard.end_batch();
+                    executed.inspect_err(|_| shard.await_news())
+                });
+            let (stepped, waits) = &mut results[index];
+            stepped.spent_ns = clock::now_ns() - now.mono_ns;
+            match executed {
+                Ok((answer, own)) => (stepped.delivery, *waits) = (Ok(answer), waits_on(shard, own)),
+                Err(refusal) if refusal.waits() && now.mono_ns < until_ns => open.push(index),
+                Err(refusal) => {
+                    (stepped.aborts_exec, stepped.delivery) = (refusal.aborts_exec(), refusal.into_delivery())
+                }
+            }
+        }
+        if !open.is_empty() {
+            handle.woken().await;
+        }
+    }
+    let mut since = None;
+    for ((stepped, waits), step) in results.iter_mut().zip(steps) {
+        if handle.released_since(waits, &mut since).await.is_err() {
+            stepped.delivery = unconfirmed(step.slot);
+        }
+    }
+    since.into_iter().for_each(|since| handle.note_commit_wait(since));
+    results.into_iter().map(|(stepped, _)| stepped).collect()
+}
+
+async fn list(
+    handle: &Rc<ShardHandle>,
+    Command(command, version): Command,
+    slots: Vec<SlotId>,
+    stamp: Stamp,
+) -> Response {
+    let now = handle.now();
+    let refused = |found, missed, refusal: Option<Refusal>| match refusal
+        .map(|it| (it.is_transient(), it.into_relayed_text()))
+    {
+        Some((false, text)) => Response::Listed {
+            found: Some(Found::Reply(Blob(error_reply(&text)))),
+            missed,
+            reason: text.into(),
+        },
+        other => Response::Listed { found, missed, reason: other.unwrap_or_default().1.into() },
+    };
+    if let Err(refusal) = refusal_of_node(handle, now, handle.id, handle.first_slot(), is_flush(command.spec))
+    {
+        return refused(None, slots, Some(refusal));
+    }
+    let Listed { found, missed, refusal, waits } = {
+        let mut shard = handle.enter_own();
+        let (core, log) = shard.core_and_log();
+        let listed =
+            core.execute_on_list(now, (&command, version), (&slots, &stamp), &|bytes| log.reserve(bytes));
+        note_flush(handle, command.spec);
+        shard.end_batch();
+        listed
+    };
+    if command.spec.id == CommandId::FlushAll && handle.node.settings().relies_on_saves() {
+        handle.tell_control(ControlRequest::Save(SaveRequest::BgSaveLater));
+    }
+    if handle.released(&waits_on(handle.id, waits)).await.is_ok() {
+        refused(Some(found), missed, refusal)
+    } else {
+        refused(None, slots, None)
+    }
+}
+
+/// The committed receipts for each inquiry. The sender asks again after `None`.
+async fn settle(
+    handle: &ShardHandle,
+    inquiries: &[Inquiry],
+    write_quorum: Option<u8>,
+) -> Vec<Option<Settled>> {
+    let (asked, mut since, mut confirmed) = (handle.now(), None, Vec::new());
+    let answers = handle.enter_own().core.settle(asked, inquiries);
+    for answer in answers {
+        confirmed.push(match answer {
+            Some((settled, wait))
+                if handle.released_since(&[(handle.id, wait)], &mut since).await.is_ok() =>
+            {
+                Some(settled)
+            }
+            _ => None,
+        });
+    }
+    if let Some(replicas) = write_quorum.map(|copies| usize::from(copies).saturating_sub(1)) {
+        let until_ns = handle.now().mono_ns + WAIT_NS_MAX;
+        for (inquiry, answer) in inquiries.iter().zip(&mut confirmed) {
+            let slots = [inquiry.slot].into_iter().collect();
+            let is_over = || handle.now().mono_ns > until_ns;
+            if answer.as_ref().is_some_and(|settled| !settled.replies.is_empty())
+                && await_own_copies(handle, &slots, Copies::Replicas, replicas, is_over).await.is_none()
+            {
+                *answer = None;
+            }
+        }
+    }
+    let waited_ns = handle.now().mono_ns - asked.mono_ns;
+    confirmed.iter_mut().flatten().for_each(|settled| settled.covered_ns += waited_ns);
+    confirmed
+}

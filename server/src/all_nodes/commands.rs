@@ -4,43 +4,27 @@ use std::collections::BTreeSet;
 use std::future::Future;
 use std::pin::pin;
 use std::rc::Rc;
-use std::time::Duration;
 
 use carousel_admin::control_request::{ControlRequest, parse_setting_edits};
 use carousel_cluster::config::Feature;
-use carousel_node::clients::pubsub::{Forward, Kind};
+use carousel_node::clients::pubsub::Kind;
 use carousel_node::clients::registry::IDS_PER_RANGE;
 use carousel_node::clients::session::Session;
 use carousel_protocol::admin::is_cluster_wide_setting;
 use carousel_protocol::command_table::CommandId;
 use carousel_protocol::resp::number::parse_i64;
 use carousel_protocol::resp::{Reply, Version, parse_reply};
-use carousel_runtime::{clock, current};
 use carousel_shard::command::OwnedCommand;
 use carousel_shard::distributed::Answer;
-use futures::FutureExt as _;
 use futures::future::{Either, select};
 use futures::stream::{FuturesUnordered, StreamExt as _};
 
-use crate::execute::observe::{Observer, seen};
 use crate::execute::reply_of;
 use crate::execute::session::{detached_session, execute_in_session};
 use crate::pubsub::collected::message_of;
 use crate::relay::message::{Call, Command, Response};
 use crate::relay::{ANSWER_TIMEOUT, Router};
 use crate::worker::ShardHandle;
-
-/// How often a node with subscribers that relay asks the others for their keyspace events.
-const LISTEN_PAUSE: Duration = Duration::from_secs(1);
-
-fn publish(handle: &ShardHandle, command: &OwnedCommand, forward: Forward<'_>) -> usize {
-    handle.node.publish(message_of(command), forward)
-}
-
-/// Publishes a message of a script.
-pub(crate) fn publish_without_waiting(handle: &ShardHandle, command: &OwnedCommand) {
-    publish(handle, command, Forward::ToAll);
-}
 
 fn execute_here(handle: &Rc<ShardHandle>, command: &OwnedCommand, session: &mut Session) -> Vec<u8> {
     let mut reply = Vec::new();
@@ -58,9 +42,10 @@ pub(crate) fn patterns(handle: &ShardHandle) -> impl Iterator<Item = Vec<u8>> {
 pub(crate) fn serve(handle: &Rc<ShardHandle>, command: &OwnedCommand, version: Version) -> Vec<u8> {
     use CommandId::{Client, Config, Function, PubSub, Publish, SPublish, Script};
     match command.spec.id {
-        Publish | SPublish => {
-            reply_of(version, |out| out.integer(publish(handle, command, Forward::Nowhere) as i64))
-        }
+        // Only nodes of peer protocol 8 or older send these.
+        Publish | SPublish => reply_of(version, |out| {
+            out.integer(handle.node.deliver(None, [message_of(command)].into_iter()) as i64)
+        }),
         Client | Config | Function | PubSub | Script => {
             execute_here(handle, command, &mut detached_session(handle))
         }
@@ -69,22 +54,6 @@ pub(crate) fn serve(handle: &Rc<ShardHandle>, command: &OwnedCommand, version: V
 }
 
 impl Router {
-    /// Sends a message to all nodes now. The reply counts their subscribers.
-    pub(crate) fn publish(
-        &self,
-        command: &OwnedCommand,
-        observer: Option<&Observer>,
-    ) -> impl Future<Output = Vec<u8>> + use<> {
-        let (began_ns, own) = (clock::now_ns(), publish(&self.handle, command, Forward::Nowhere) as i64);
-        observer.into_iter().for_each(|observer| {
-            observer.ran(&self.handle, seen(command), b"", Some(clock::now_ns() - began_ns))
-        });
-        self.call_others(&|| Call::Node(Command(command.clone(), Version::Resp2))).map(move |others| {
-            let counts = others.iter().filter_map(|reply| parse_reply(reply).ok()??.0.as_integer());
-            reply_of(Version::Resp2, |out| out.integer(own + counts.sum::<i64>()))
-        })
-    }
-
     /// Executes a command of [`crate::plan::Relayed::Nodes`], and merges the replies.
     pub(crate) async fn execute_on_nodes(&self, command: &OwnedCommand, session: &mut Session) -> Vec<u8> {
         let (argv, version) = (command.argv(), session.version);
@@ -193,7 +162,7 @@ impl Router {
     }
 
     /// The replies of the other nodes that answer in time.
-    fn call_others(&self, call: &dyn Fn() -> Call) -> impl Future<Output = Vec<Vec<u8>>> + use<> {
+    pub(crate) fn call_others(&self, call: &dyn Fn() -> Call) -> impl Future<Output = Vec<Vec<u8>>> + use<> {
         let mut calls: FuturesUnordered<_> =
             self.routes().others.iter().map(|node| self.call(*node, call())).collect();
         let handle = self.handle.clone();
@@ -206,30 +175,6 @@ impl Router {
                 }
             }
             all
-        }
-    }
-
-    /// Whether the other nodes send their keyspace events and shard messages here.
-    pub(crate) fn is_listening(&self) -> bool {
-        self.listened_ns
-            .get()
-            .is_some_and(|ns| self.handle.now().mono_ns < ns + LISTEN_PAUSE.as_nanos() as u64)
-    }
-
-    /// Asks them to do so for the next few seconds.
-    pub(crate) async fn listen(&self) {
-        let (me, since_ns) = (self.handle.node.map().me, self.handle.now().mono_ns);
-        self.call_others(&|| Call::Listen(me)).await;
-        self.listened_ns.set(Some(since_ns));
-    }
-
-    /// Repeats that while it has such subscribers.
-    pub(crate) async fn keep_listening(self: Rc<Self>) {
-        loop {
-            current::sleep(LISTEN_PAUSE).await;
-            if self.handle.node.pubsub.has_relaying_subscribers() {
-                self.listen().await;
-            }
         }
     }
 }

@@ -1,32 +1,37 @@
-//! Blocks a client until it is served, times out, is unblocked or disconnects.
+//! Takes the [steps](super::attempts) of a blocking command until its client has a reply.
 
-use std::future::{Future, pending, poll_fn};
-use std::pin::pin;
-use std::sync::Arc;
+use std::future::poll_fn;
 use std::task::Poll;
+use std::time::Duration;
 
-use carousel_acl::{Account, Context};
-use carousel_commands::{Now, block_timeout_ms, must_wait, repeat_interval_ms};
-use carousel_node::clients::Unblock;
-use carousel_protocol::command_table::CommandSpec;
+use carousel_cluster::planted::{Bug, is_planted};
+use carousel_commands::{
+    DirtyFlag, Now, block_timeout_ms, is_move, is_stream_read, must_wait, repeat_interval_ms,
+};
+use carousel_protocol::SlotId;
+use carousel_protocol::command_table::{CommandId, CommandSpec};
 use carousel_protocol::resp::Argv;
-use carousel_relay::RequestId;
+use carousel_relay::{Fate, Options, Reach, RequestId, Traits};
 use carousel_shard::Refusal;
-use carousel_shard::blocking::Claim;
-use carousel_shard::command::OwnedCommand;
-use futures::FutureExt as _;
-use futures::future::{maybe_done, select};
+use carousel_shard::command::{Caller, OwnedCommand, Scope};
+use carousel_shard::feed::BECAME_STANDBY;
+use carousel_shard::receipts::Stamp;
 
-use super::wait::{Began, Wait, begin, deadline_ns, has_gone, sleep_until, timeout_reply, try_begin};
-use crate::connection::dismissal::end_of_wait;
+use super::attempts::{Attempts, Keys, Outcome, Step};
+use super::blocked::Unserved;
+use super::offers::Places;
+use super::wait::{Began, Wait, begin, deadline_ns, sleep_until, timeout_reply, try_begin};
 use crate::connection::input::Input;
+use crate::connection::outbox::Outbox;
 use crate::connection::request::{Flow, later};
 use crate::connection::serve::Connection;
 use crate::connection::work::Task;
+use crate::execute::attempt::Terms;
 use crate::execute::observe::seen;
-use crate::execute::{Executed, Failure};
+use crate::execute::{Executed, Failure, error_reply};
 use crate::plan::Target;
-use crate::worker::Waits;
+use crate::relay::describe;
+use crate::worker::{Waits, either};
 
 /// The reply to a blocking command.
 pub(crate) enum Answer {
@@ -35,29 +40,21 @@ pub(crate) enum Answer {
     Relayed(RequestId),
 }
 
-impl Answer {
-    /// A reply that waits for nothing.
-    pub(crate) fn committed(reply: Vec<u8>) -> Self {
-        Self::Ready((reply, Waits::new()))
-    }
+/// What a step has brought: the reply, or the outcome for the state machine.
+pub(super) enum Stepped {
+    Answered(Answer),
+    Unanswered(Outcome),
 }
 
-/// Why a client's wait has ended without what it waited for.
-pub(crate) enum Unserved {
-    TimedOut,
-    /// `CLIENT UNBLOCK` asks for the reply of a timeout.
-    Unblocked,
-    Failed(Failure),
-}
-
-impl<T: Into<Failure>> From<T> for Unserved {
-    fn from(failure: T) -> Self {
-        Self::Failed(failure.into())
-    }
-}
-
-fn forbids(account: &Account, command: &OwnedCommand) -> bool {
-    account.user.check(command.spec, command.argv(), command.database).is_err()
+/// A blocking command in progress.
+pub(super) struct Blocking<'a> {
+    pub(super) connection: &'a Connection,
+    pub(super) input: &'a mut Input,
+    pub(super) command: &'a OwnedCommand,
+    /// See [`crate::relay::Router::with_fixed_ids`].
+    fixed: Option<&'a OwnedCommand>,
+    until_ns: Option<u64>,
+    pub(super) places: Places<'a>,
 }
 
 impl Connection {
@@ -76,15 +73,8 @@ impl Connection {
         let (Target::One(_, scope, slot), false) = (target, self.has_gone()) else {
             return later(Task::Block(until_ns, None));
         };
-        match try_begin(
-            &self.handle,
-            self.caller(),
-            &self.new_claim(),
-            &self.owned(spec, argv),
-            scope,
-            slot,
-            None,
-        ) {
+        let (command, client) = (self.owned(spec, argv), (self.caller(), &self.new_claim()));
+        match try_begin(&self.handle, client, &command, (scope, slot), Terms::default()) {
             Ok(Began::Served(executed)) => self.reply_with(executed, true),
             Ok(Began::Blocked(wait)) => later(Task::Block(until_ns, Some(wait))),
             Err(Refusal::NotAlone | Refusal::Locked) => later(Task::Block(until_ns, None)),
@@ -92,17 +82,7 @@ impl Connection {
         }
     }
 
-    pub(super) fn has_gone(&self) -> bool {
-        self.input_since_ns
-            .is_some_and(|since_ns| has_gone(&self.session.client, since_ns, self.handle.now()))
-    }
-
-    pub(super) fn new_claim(&self) -> Claim {
-        let client = Arc::clone(&self.session.client);
-        Claim::new(move || client.is_there())
-    }
-
-    /// Executes a blocking command until it is served, unblocked or out of time.
+    /// Executes a blocking command until it is served, unblocked or out of time. It may already have its `wait`.
     pub(crate) async fn execute_blocking(
         &mut self,
         command: &OwnedCommand,
@@ -110,27 +90,40 @@ impl Connection {
         mut wait: Option<Wait>,
         input: &mut Input,
     ) -> Result<Answer, Failure> {
+        let (version, mut rerouted, mut fixed) = (self.session.version, None, None::<OwnedCommand>);
         let interval_ms = repeat_interval_ms(command.spec, command.argv());
-        let version = self.session.version;
         loop {
-            let again_ns = deadline_ns(self.handle.now(), interval_ms)
+            let (command, relays) = (rerouted.as_ref().unwrap_or(command), self.session.relays());
+            if relays && command.spec.id == CommandId::XRead && self.router.is_open(command.database) {
+                self.until(input, Outbox::is_executed).await;
+                fixed = Box::pin(self.router.with_fixed_ids(command)).await.map_err(Failure::error)?;
+            }
+            let again_ns = interval_ms
+                .and_then(|_| deadline_ns(self.handle.now(), interval_ms))
                 .filter(|ns| until_ns.is_none_or(|until_ns| *ns < until_ns));
-            let is_relayed = self.session.relays();
-            let ended = match is_relayed {
-                true => self.block_remote(command, again_ns.or(until_ns), input).await,
-                false => self.block_here(command, again_ns.or(until_ns), wait.take(), input).await,
-            };
+            let (places, until_ns) = (Places::new(&self.router), again_ns.or(until_ns));
+            let mut blocking =
+                Blocking { connection: self, input, command, fixed: fixed.as_ref(), until_ns, places };
+            let ended = blocking.take_steps(wait.take()).await;
+            drop(blocking);
             match ended {
-                Ok(Answer::Ready((reply, _)))
+                Ok(Some(Answer::Ready((reply, _))))
                     if again_ns.is_some() && must_wait(command.spec, &reply, version) => {}
-                Ok(answer) => return Ok(answer),
+                Ok(Some(answer)) => return Ok(answer),
+                Ok(None) => {}
                 Err(Unserved::TimedOut) if again_ns.is_some() => {}
                 Err(Unserved::TimedOut | Unserved::Unblocked) => {
-                    return Ok(Answer::committed(timeout_reply(command, version)));
+                    return Ok(Answer::Ready((timeout_reply(command, version), Waits::new())));
                 }
                 Err(Unserved::Failed(Failure::Refused(refusal)))
-                    if !is_relayed && self.has_begun_to_relay(command, &refusal).await => {}
+                    if !relays && self.has_begun_to_relay(command, &refusal).await => {}
                 Err(Unserved::Failed(failure)) => return Err(failure),
+            }
+            if self.session.relays() {
+                let mut next = fixed.take().unwrap_or_else(|| command.clone());
+                self.database = self.router.route(next.database);
+                next.database = self.database;
+                rerouted = Some(next);
             }
         }
     }
@@ -145,114 +138,228 @@ impl Connection {
         self.follow_map();
         self.session.relays() && refusal.is_transient()
     }
+}
 
-    /// Executes a blocking command on keys of this node, unless it already has its `wait`.
-    async fn block_here(
-        &self,
-        command: &OwnedCommand,
-        until_ns: Option<u64>,
-        wait: Option<Wait>,
-        input: &mut Input,
-    ) -> Result<Answer, Unserved> {
+impl Blocking<'_> {
+    /// `None` if the command must begin again, in another mode of its database.
+    async fn take_steps(&mut self, mut wait: Option<Wait>) -> Result<Option<Answer>, Unserved> {
+        let (Connection { handle, router, .. }, mut attempts) = (self.connection, Attempts::new());
+        loop {
+            let stepped = match attempts.next(self.keys()) {
+                Step::Execute => self.execute(wait.take()).await?,
+                Step::ExecuteDirectly(slot) => self.execute_directly(slot, attempts.has_tried()).await?,
+                Step::Relay => self.relay(attempts.has_tried()).await?,
+                Step::Probe(offered) => Box::pin(self.probe(offered)).await?,
+                Step::AwaitOffer(pause) => self.await_offer(pause).await?,
+                Step::Call => Box::pin(self.call()).await?,
+                Step::AwaitMode => {
+                    self.places = Places::new(router);
+                    let opened = Box::pin(router.until_open(self.command.database));
+                    self.connection.block_until(self.command, opened, self.until_ns, self.input).await?;
+                    return Ok(None);
+                }
+            };
+            match stepped {
+                Stepped::Answered(answer) => return Ok(Some(answer)),
+                Stepped::Unanswered(outcome) => attempts.note(outcome),
+            }
+            if attempts.has_tried() {
+                self.command = self.fixed.unwrap_or(self.command);
+                // An offer that has come in time is taken.
+                if !self.places.has_offer() && self.until_ns.is_some_and(|ns| handle.now().mono_ns >= ns) {
+                    return Err(Unserved::TimedOut);
+                }
+            }
+        }
+    }
+
+    fn keys(&self) -> Keys {
+        let (Connection { router, session, .. }, command) = (self.connection, self.command);
+        if !session.relays() {
+            return Keys::Own;
+        } else if command.spec.id.is_coordination() {
+            return Keys::Coordination;
+        } else if !router.is_open(command.database) {
+            return Keys::Closed;
+        }
+        match command.only_slot() {
+            Some(slot) if self.connection.is_primary_of(slot) => Keys::Here(slot),
+            None if !is_move(command.spec) && !is_stream_read(command.spec) => Keys::Several,
+            _ => Keys::Elsewhere,
+        }
+    }
+
+    /// What follows from a committed reply.
+    pub(super) fn judge(&self, reply: Vec<u8>) -> Stepped {
+        match must_wait(self.command.spec, &reply, self.connection.session.version) {
+            true => Stepped::Unanswered(Outcome::Nothing),
+            false => Stepped::Answered(Answer::Ready((reply, Waits::new()))),
+        }
+    }
+
+    async fn execute(&mut self, wait: Option<Wait>) -> Result<Stepped, Unserved> {
+        let (connection, command, handle) = (self.connection, self.command, &self.connection.handle);
         let mut wait = match wait {
             Some(wait) => wait,
-            None => match begin(&self.handle, self.caller(), &self.new_claim(), command, || self.has_gone())
-                .await?
-            {
-                Some(Began::Served(executed)) => return Ok(Answer::Ready(executed)),
-                Some(Began::Blocked(wait)) => wait,
-                None => return Err(Failure::Stopped.into()),
-            },
+            None => {
+                let client = (connection.caller(), &connection.new_claim());
+                match Box::pin(begin(handle, client, command, || connection.has_gone())).await? {
+                    Some(Began::Served(executed)) => return Ok(Stepped::Answered(Answer::Ready(executed))),
+                    Some(Began::Blocked(wait)) => wait,
+                    None => return Err(Failure::Stopped.into()),
+                }
+            }
         };
-        let claim = wait.claim.clone();
-        match self.block(command, claim, wait.served(sleep_until(&self.handle, until_ns)), input).await? {
-            Some(served) => Ok(Answer::Ready(served?)),
-            None => Err(Unserved::TimedOut),
+        let (claim, served) = (wait.claim.clone(), wait.served(sleep_until(handle, self.until_ns)));
+        let served = connection.block(command, claim, served, self.input).await?;
+        Ok(Stepped::Answered(Answer::Ready(served.ok_or(Unserved::TimedOut)??)))
+    }
+
+    async fn execute_directly(&mut self, slot: SlotId, has_tried: bool) -> Result<Stepped, Unserved> {
+        let (connection, command) = (self.connection, self.command);
+        let Connection { handle, router, session, .. } = connection;
+        // The relay also names a write's author, and limits its reply.
+        let is_alone = connection.outbox.is_relay_idle()
+            && connection.done >= connection.input.len()
+            && session.tracking.is_none()
+            && !handle.settings().has_hard_output_limit;
+        if !(is_alone || has_tried) || connection.has_gone() {
+            return Ok(Stepped::Unanswered(Outcome::Declined));
+        }
+        self.places = Places::new(router);
+        let (routes, began, traits) = (router.routes(), handle.now(), Traits::of(command.spec));
+        let ticket = connection.with_relay(|relay| relay.sender.take_tickets(1, &routes));
+        let mut stamp = routes.receipts_by.is_some().then(|| Stamp::new(Some(ticket), DirtyFlag::default()));
+        let terms =
+            Terms { stamp: stamp.as_mut(), is_relayed: true, follows_offers: !has_tried, ..Terms::default() };
+        let client = (
+            Caller { client: 0, database: command.database, ..connection.caller() },
+            &connection.new_claim(),
+        );
+        let (reply, mut waits) = match try_begin(handle, client, command, (Scope::Slot, slot), terms) {
+            Ok(Began::Served(executed)) => executed,
+            Ok(Began::Blocked(mut wait)) => {
+                let target = carousel_relay::Target { node: None, shard: handle.owner(slot) };
+                let end = either(sleep_until(handle, self.until_ns), router.until_rerouted(slot, target));
+                match connection.block(command, wait.claim.clone(), wait.served(end), self.input).await? {
+                    Some(Ok(executed)) => executed,
+                    Some(Err(Refusal::Answer(text))) if text == BECAME_STANDBY => return self.fail(&text),
+                    // A timeout tells the client that the keys had nothing, which must be committed.
+                    None if handle.released(&wait.end()).await.is_err() => {
+                        return Box::pin(self.relay(true)).await;
+                    }
+                    Some(Err(_)) | None => return Ok(Stepped::Unanswered(Outcome::Woken(None))),
+                }
+            }
+            Err(_) => return Ok(Stepped::Unanswered(Outcome::Declined)),
+        };
+        // It may have waited for longer than receipts are kept, but it has been served just now.
+        let served_ns =
+            began.mono_ns.max(handle.recent_ns().saturating_sub(handle.settings().commit_timeout_ns / 2));
+        for (_, wait) in &mut waits {
+            *wait = wait.at_least(session.write_quorum.filter(|_| traits.writes));
+        }
+        if handle.released(&waits).await.is_ok() || is_planted(Bug::PopWithoutCommit) {
+            return Ok(self.judge(reply));
+        }
+        let described = (Reach::Slot(slot), Traits { is_sent_once: true, ..traits });
+        let options = Options { is_part: true, ..Options::default() };
+        let id = connection.relay(described, (command.spec, command.argv()), Some(options));
+        connection
+            .with_relay(|relay| relay.sender.doubt(handle.relay_time(), id, (ticket, &routes), served_ns));
+        match connection.relayed_reply(id, self.input).await {
+            (_, Fate::NotExecuted) => Ok(Stepped::Unanswered(Outcome::Woken(None))),
+            (reply, _) => Ok(self.judge(reply)),
         }
     }
 
-    /// As [`Self::block`], with a deadline, for an event that takes nothing from a key.
-    pub(crate) async fn block_until<T>(
-        &self,
-        command: &OwnedCommand,
-        event: impl Future<Output = T>,
-        until_ns: Option<u64>,
-        input: &mut Input,
-    ) -> Result<T, Unserved> {
-        let claim = self.new_claim();
-        let event = Box::pin(event.map(Ok));
-        let claimed = async {
-            let timeout = pin!(sleep_until(&self.handle, until_ns).map(|()| Err(Unserved::TimedOut)));
-            let result = select(event, timeout).await.factor_first().0;
-            if claim.take() { result } else { pending().await }
+    async fn relay(&mut self, has_tried: bool) -> Result<Stepped, Unserved> {
+        let (connection, command) = (self.connection, self.command);
+        let (slot, is_unsharded) = (command.only_slot(), command.database.home().is_some());
+        let (reach, traits) = match slot {
+            Some(slot) => (Reach::Slot(slot), Traits::of(command.spec)),
+            None => describe(&connection.handle, [seen(command)].into_iter(), &[]).map_err(Failure::error)?,
         };
-        let result = self.block(command, claim.clone(), claimed, input).await??;
-        // The event may have come together with a change of the users. That of a `CO.*` command is its reply.
-        let users = &self.handle.node.acl.table;
-        if users.version() != self.session.login.version
-            && !command.spec.id.is_coordination()
-            && let Some(account) = users.load().numbered(self.session.client.user_serial())
-            && forbids(account, command)
+        let here = slot.filter(|slot| connection.is_primary_of(*slot));
+        // The wait outlasts any outage, and so does the first attempt in an unsharded database.
+        let is_sent_once = has_tried || is_unsharded && here.is_none();
+        let queues =
+            (has_tried || self.fixed.is_none()) && slot.is_some_and(|slot| self.places.expect_offer(slot));
+        let id = self.send(command, (reach, Traits { is_sent_once, ..traits }), queues)?;
+        if let Some(slot) = here.filter(|_| !has_tried)
+            && self.may_go_on(id, slot).await
         {
-            return Err(self.denial(account, command));
+            return Ok(Stepped::Answered(Answer::Relayed(id)));
         }
-        Ok(result)
+        match connection.relayed_reply(id, self.input).await {
+            (_, Fate::NotExecuted) if is_sent_once || is_unsharded => {
+                Ok(Stepped::Unanswered(Outcome::Refused))
+            }
+            (reply, _) => {
+                self.places.note_reply(command, &reply, connection.session.version);
+                Ok(self.judge(reply))
+            }
+        }
     }
 
-    fn denial(&self, account: &Account, command: &OwnedCommand) -> Unserved {
-        Failure::error(self.observer.denied(&self.handle, account, seen(command), Context::TopLevel)).into()
-    }
-
-    /// Blocks the client until `event` completes, which must have taken the claim by then. A change of the users wakes the client,
-    /// which then checks its permission again.
-    pub(super) async fn block<T>(
+    /// Relays an attempt, unless the client has left.
+    pub(super) fn send(
         &self,
         command: &OwnedCommand,
-        claim: Claim,
-        event: impl Future<Output = T>,
-        input: &mut Input,
-    ) -> Result<T, Unserved> {
-        let handle = &self.handle;
-        let client = &self.session.client;
-        let users = &handle.node.acl.table;
-        let mut checked = self.session.login.version;
-        let mut event = pin!(event);
-        let for_unblock = claim.clone();
-        handle.metrics.blocked_clients.add(1);
-        client.set_blocked(Some(claim.clone()));
-        client.set_waiting(Some(Box::new(move || for_unblock.take())));
-        let mut dismissal = pin!(maybe_done(end_of_wait(command.spec)));
-        let ended = poll_fn(|context| {
-            client.wake_when_unblocked(context.waker());
-            Poll::Ready(match (event.as_mut().poll(context), client.unblocked()) {
-                (Poll::Ready(result), _) => Ok(result),
-                (_, Some(Unblock::Timeout)) => Err(Unserved::Unblocked),
-                (_, Some(Unblock::Error)) => {
-                    Err(Failure::error("UNBLOCKED client unblocked via CLIENT UNBLOCK").into())
-                }
-                _ if input.poll_gone(context, handle.settings().input_bytes_max).is_ready()
-                    && claim.take() =>
-                {
-                    self.check_input(input.early_bytes());
-                    Err(Failure::Stopped.into())
-                }
-                _ if client.is_dismissed() && dismissal.as_mut().poll(context).is_ready() && claim.take() => {
-                    Err(Failure::Stopped.into())
-                }
-                _ if std::mem::replace(&mut checked, users.version()) != checked
-                    && let Some(account) = users.load().numbered(client.user_serial())
-                    && forbids(account, command)
-                    && claim.take() =>
-                {
-                    Err(self.denial(account, command))
-                }
-                _ => return Poll::Pending,
-            })
+        (reach, traits): (Reach, Traits),
+        queues: bool,
+    ) -> Result<RequestId, Failure> {
+        if self.connection.has_gone() {
+            return Err(Failure::Stopped);
+        }
+        let waiter = if let Reach::Slot(slot) = reach { self.places.waiter_in(slot) } else { None };
+        let options = Options { is_part: true, waiter, queues, ..Options::default() };
+        let described = (reach, Traits { needs_client: true, ..traits });
+        Ok(self.connection.relay(described, (command.spec, command.argv()), Some(options)))
+    }
+
+    /// Whether an attempt has been served on this node, and further requests have arrived before its commit. Without those it awaits
+    /// the commit, so that it can still block if a failover undoes the attempt.
+    async fn may_go_on(&mut self, id: RequestId, slot: SlotId) -> bool {
+        let connection = self.connection;
+        connection.until(self.input, Outbox::is_executed).await;
+        let is_served = |reply: &[u8]| {
+            !reply.starts_with(b"-") && !must_wait(self.command.spec, reply, connection.session.version)
+        };
+        if !connection.with_relay(|relay| relay.peek(connection.handle.owner(slot)).is_some_and(is_served)) {
+            return false;
+        }
+        let is_awaited = &connection.outbox.is_awaited;
+        poll_fn(|context| {
+            let has_more =
+                connection.done < connection.input.len() || self.input.poll_gone(context, 0).is_ready();
+            is_awaited.set(!has_more && !connection.has_relayed_reply(id));
+            if is_awaited.get() { Poll::Pending } else { Poll::Ready(has_more) }
         })
-        .await;
-        client.set_waiting(None);
-        client.set_blocked(None);
-        handle.metrics.blocked_clients.sub(1);
-        ended
+        .await
+    }
+
+    async fn await_offer(&mut self, pause: Duration) -> Result<Stepped, Unserved> {
+        let offer = self.places.next_offer(self.command, pause);
+        match self.connection.block_until(self.command, offer, self.until_ns, self.input).await? {
+            Ok(slot) => Ok(Stepped::Unanswered(Outcome::Woken(slot))),
+            Err(Refusal::Answer(text)) if text == BECAME_STANDBY => self.fail(&text),
+            Err(refusal) if refusal.is_transient() => Ok(Stepped::Unanswered(Outcome::Refused)),
+            // The command gets its error when it is tried.
+            Err(_) => Ok(Stepped::Unanswered(Outcome::Woken(None))),
+        }
+    }
+
+    async fn call(&mut self) -> Result<Stepped, Unserved> {
+        let (connection, command) = (self.connection, self.command);
+        connection.until(self.input, Outbox::is_settled).await;
+        let reply = connection.router.coordination_reply(command.clone(), connection.session.version);
+        let reply =
+            connection.block_until(command, connection.with_write_quorum(command, reply), None, self.input);
+        Ok(Stepped::Answered(Answer::Ready((reply.await?, Waits::new()))))
+    }
+
+    fn fail(&self, text: &str) -> Result<Stepped, Unserved> {
+        Ok(self.judge(error_reply(text)))
     }
 }

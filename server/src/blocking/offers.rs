@@ -3,31 +3,30 @@
 //! and only while it is still there.
 
 use std::collections::BTreeMap;
-use std::pin::pin;
+use std::future::poll_fn;
 use std::rc::Rc;
+use std::task::Poll;
+use std::time::Duration;
 
-use carousel_commands::{awaited_keys, is_move, with_keys_at};
-use carousel_protocol::SlotId;
-use carousel_protocol::command_table::{CommandId, Flags};
+use carousel_commands::{DirtyFlag, awaited_keys, is_move, must_wait, with_keys_at};
 use carousel_protocol::resp::Version;
-use carousel_relay::{not_served, outcome_unknown};
+use carousel_protocol::{NodeId, ShardId, SlotId};
+use carousel_relay::{Routes, Target};
 use carousel_runtime::current;
-use carousel_shard::blocking::Claim;
-use carousel_shard::command::{Caller, OwnedCommand, Scope};
-use carousel_shard::distributed::{Action, Answer, Delivery, Undelivered, check_divisible};
-use carousel_shard::feed::BECAME_STANDBY;
-use carousel_shard::receipts::Stamp;
-use futures::FutureExt as _;
-use futures::future::{Either, select};
-use futures::stream::{FuturesUnordered, StreamExt as _};
+use carousel_shard::Refusal;
+use carousel_shard::blocking::{Claim, Waiter};
+use carousel_shard::command::OwnedCommand;
+use carousel_shard::distributed::{Action, Answer, check_divisible};
+use futures::channel::mpsc::{UnboundedReceiver, UnboundedSender, unbounded};
+use futures::{FutureExt as _, StreamExt as _};
 
-use super::wait::{Began, Wait, deadline_ns, sleep_until, timeout_reply, try_begin};
-use crate::execute::reply_of;
-use crate::plan::is_write;
-use crate::relay::message::{Call, Command, Response};
-use crate::relay::serve::{Origin, one_reply, refusal_of_node, unconfirmed};
-use crate::relay::{PAUSE_MAX, Router};
-use crate::worker::{ShardHandle, Waits};
+use super::shard::Wakeup;
+use super::wait::sleep_until;
+use crate::execute::attempt::admit_relayed;
+use crate::relay::link::Link;
+use crate::relay::message::Call;
+use crate::relay::{Router, legacy};
+use crate::worker::{ShardGuard, ShardHandle, either};
 
 fn like(command: &OwnedCommand, args: &[&[u8]]) -> OwnedCommand {
     OwnedCommand::command(command.database, args).counting_as_use(command.counts_as_use)
@@ -59,14 +58,17 @@ fn parts(command: &OwnedCommand) -> Vec<(SlotId, OwnedCommand)> {
 }
 
 impl Router {
-    /// The command for the attempts after the first. In an `XREAD`, `$` then stands for the last id as of now.
+    /// An `XREAD` with `$` or `+`, for the attempts after the first: those then stand for the last ids as of now.
     ///
     /// # Errors
     /// The text of the error reply.
-    pub(crate) async fn for_later_attempts(&self, command: &OwnedCommand) -> Result<OwnedCommand, String> {
+    pub(super) async fn with_fixed_ids(
+        &self,
+        command: &OwnedCommand,
+    ) -> Result<Option<OwnedCommand>, String> {
         let argv = command.argv();
-        if command.spec.id != CommandId::XRead || !argv.iter().any(|arg| matches!(arg, b"$" | b"+")) {
-            return Ok(command.clone());
+        if !argv.iter().any(|arg| matches!(arg, b"$" | b"+")) {
+            return Ok(None);
         }
         check_divisible(command)?;
         let answers = self
@@ -79,193 +81,218 @@ impl Router {
             let own = by_slot[slot].iter().rev();
             own.zip(fixed.iter().rev()).for_each(|(index, id)| args[index + keys.len()] = id);
         }
-        Ok(like(command, &args))
-    }
-
-    /// Makes a call that may be repeated, and whose response is `One`.
-    async fn call_primary(&self, slot: SlotId, call: Call) -> Delivery {
-        let target = self
-            .routes()
-            .target(slot)
-            .map_err(|why| Undelivered { reason: not_served(slot, why), is_uncertain: false })?;
-        match self.call_for(slot, target, call).await.map_err(|lost| lost.on(slot))? {
-            Response::One(delivery) => delivery,
-            _ => unconfirmed(slot),
-        }
-    }
-
-    /// The reply to a `CO.LOCK` or `CO.WATCH` with `BLOCK`. These wait at their primary, and may always be repeated.
-    pub(crate) async fn coordination_reply(
-        self: Rc<Self>,
-        mut command: OwnedCommand,
-        version: Version,
-        timeout_ms: Option<u64>,
-    ) -> Vec<u8> {
-        let since_ns = self.handle.now().mono_ns;
-        let (mut retries, mut may_have_run) = (self.retries(), false);
-        let text = loop {
-            command.database = self.route(command.database);
-            let slot = command.database.slot_of(command.argv().get(1));
-            let sent_ns = self.handle.now().mono_ns;
-            let timeout_ms = timeout_ms.map(|ms| ms.saturating_sub((sent_ns - since_ns) / 1_000_000));
-            match self
-                .call_primary(slot, Call::Await { command: Command(command.clone(), version), timeout_ms })
-                .await
-            {
-                Ok(Answer::Replies(mut replies)) if replies.len() == 1 => return replies.remove(0).0,
-                Ok(Answer::Refused(text)) => break text,
-                Ok(_) => break outcome_unknown(slot),
-                Err(lost) => {
-                    may_have_run |= lost.is_uncertain && command.spec.flags.contains(Flags::WRITE);
-                    // The time that it has blocked for does not count.
-                    retries.timeout_ns += self.handle.now().mono_ns - sent_ns;
-                    if !retries.pause().await {
-                        break if may_have_run { outcome_unknown(slot) } else { lost.reason };
-                    }
-                }
-            }
-        };
-        reply_of(version, |out| out.error(&text))
+        Ok(Some(like(command, &args)))
     }
 }
 
-/// A blocked client's places at the primaries of its slots.
-pub(crate) struct RemoteWait {
-    router: Rc<Router>,
+/// A blocked client's places in the queues of its slots. Dropping it gives them up, so that no other client waits for an offer to expire.
+pub(super) struct Places<'a> {
+    router: &'a Rc<Router>,
     places: Vec<Place>,
+    wakeups: Option<(UnboundedSender<Wakeup>, UnboundedReceiver<Wakeup>)>,
+    /// The routes by which the last attempt has queued the client, unless that has been refused.
+    queued_by: Option<Rc<Routes>>,
+    has_offer: bool,
 }
 
-/// A client's place in the queues of one slot.
 struct Place {
     slot: SlotId,
-    /// `None` while the client does not wait there.
-    waiter: Option<u64>,
-    /// The command with only the keys of this slot.
-    command: OwnedCommand,
+    waiter: u64,
+    target: Target,
+    way: Way,
 }
 
-impl Place {
-    async fn offer(&mut self, router: &Router) -> Result<SlotId, String> {
-        let waiter = *self.waiter.get_or_insert_with(|| router.unique_number());
-        loop {
-            match router
-                .call_primary(self.slot, Call::AwaitOffer { waiter, command: self.command.clone() })
-                .await
-            {
-                Ok(Answer::Refused(text)) if text == BECAME_STANDBY => return Err(text),
-                Err(_) if router.is_open(self.command.database) => current::sleep(PAUSE_MAX).await,
-                _ => return Ok(self.slot),
-            }
-        }
-    }
-
-    fn withdraw(&mut self, router: &Router) {
-        if let Some(waiter) = self.waiter.take()
-            && let Ok(target) = router.routes().target(self.slot)
-        {
-            drop(router.call(target, Call::Withdraw(waiter)));
-        }
-    }
+/// How a place's offer comes.
+enum Way {
+    Here,
+    Link(Rc<Link>),
+    OldCall { _call: legacy::OfferCall },
 }
 
-impl RemoteWait {
-    pub(crate) fn new(router: &Rc<Router>, command: &OwnedCommand) -> Self {
-        let place = |(slot, command)| Place { slot, waiter: None, command };
-        Self { router: router.clone(), places: parts(command).into_iter().map(place).collect() }
+impl<'a> Places<'a> {
+    pub(super) fn new(router: &'a Rc<Router>) -> Self {
+        Self { router, places: Vec::new(), wakeups: None, queued_by: None, has_offer: false }
     }
 
     /// See [`carousel_relay::Options::waiter`].
-    pub(crate) fn waiter(&self) -> Option<u64> {
-        self.places.iter().find_map(|place| place.waiter)
+    pub(super) fn waiter_in(&self, slot: SlotId) -> Option<u64> {
+        self.places.iter().find(|place| place.slot == slot).map(|place| place.waiter)
     }
 
-    /// Completes when a key of the returned slot may be ready, or the database changes its mode. It outlasts moves and failovers.
+    /// Whether an offer has come, and no attempt has followed yet.
+    pub(super) fn has_offer(&self) -> bool {
+        self.has_offer
+    }
+
+    /// Returns whether the next attempt on the only slot can queue the client by itself.
+    pub(super) fn expect_offer(&mut self, slot: SlotId) -> bool {
+        let routes = self.router.routes();
+        let target =
+            routes.target(slot).ok().filter(|target| target.node.is_some() && routes.has_offers_on_links);
+        self.forget_wakeups();
+        target.inspect(|target| self.take_place((slot, *target), None));
+        self.queued_by = target.map(|_| routes);
+        target.is_some()
+    }
+
+    /// An attempt has had this reply. If that has an element, the primary has removed the waiter.
+    pub(super) fn note_reply(&mut self, command: &OwnedCommand, reply: &[u8], version: Version) {
+        self.has_offer = false;
+        if !must_wait(command.spec, reply, version)
+            && !reply.starts_with(b"-")
+            && let Some(at) = self.places.iter().position(|place| Some(place.slot) == command.only_slot())
+        {
+            self.places.swap_remove(at).leave(self.router, false);
+        }
+    }
+
+    /// Gives up the places in other slots, until the next [`Self::next_offer`].
+    pub(super) fn keep_only(&mut self, slot: Option<SlotId>) {
+        self.places
+            .extract_if(.., |place| Some(place.slot) != slot)
+            .for_each(|place| place.leave(self.router, true));
+    }
+
+    /// Completes when a key of the returned slot may be ready, or without a slot when one has moved.
     ///
     /// # Errors
-    /// The text of the error that ends the wait.
-    pub(crate) async fn offer(&mut self) -> Result<SlotId, String> {
-        let mut offers: FuturesUnordered<_> =
-            self.places.iter_mut().map(|place| place.offer(&self.router)).collect();
-        offers.next().await.expect("a command that blocks has a key")
-    }
-
-    /// Gives up the places in other slots until the next [`Self::offer`]. Returns the command for this slot.
-    pub(crate) fn keep_only(&mut self, slot: SlotId) -> OwnedCommand {
-        self.places
-            .iter_mut()
-            .filter(|place| place.slot != slot)
-            .for_each(|place| place.withdraw(&self.router));
-        self.places.iter().find(|place| place.slot == slot).expect("the offer was for it").command.clone()
-    }
-
-    /// Gives the places up, so that other clients need not wait for an offer to expire.
-    pub(crate) fn withdraw(mut self) {
-        self.places.iter_mut().for_each(|place| place.withdraw(&self.router));
-    }
-}
-
-impl Origin {
-    /// The claim of a waiter, which is there as long as its node is.
-    fn claim(&self, handle: &ShardHandle) -> Claim {
-        let (node, sender, is_fenced) = (handle.node.clone(), self.sender, self.is_fenced.clone());
-        Claim::new(move || {
-            !is_fenced.is_set() && sender.is_none_or(|sender| !node.map().unreachable.contains(&sender))
-        })
-    }
-}
-
-/// Answers an `AwaitOffer` call.
-pub(crate) async fn await_offer(
-    handle: &Rc<ShardHandle>,
-    waiter: u64,
-    command: OwnedCommand,
-    origin: Origin,
-) -> Delivery {
-    let admitted = command
-        .slots()
-        .into_iter()
-        .try_for_each(|slot| refusal_of_node(handle, handle.now(), handle.id, slot, false));
-    if let Err(refusal) =
-        admitted.and_then(|()| handle.enter_own().core.admit_database(command.database, false))
-    {
-        return refusal.into_delivery();
-    }
-    let mut wait = Wait::for_offer(handle, origin.sender, waiter, origin.claim(handle), command);
-    match wait.served(origin.cancelled.map(drop)).await {
-        Some(Err(refusal)) => refusal.into_delivery(),
-        Some(Ok(_)) | None => one_reply(Vec::new()),
-    }
-}
-
-/// Executes a blocking command here, and waits until it is served.
-pub(crate) async fn execute_blocking(
-    handle: &Rc<ShardHandle>,
-    (Command(command, version), timeout_ms): (Command, Option<u64>),
-    stamp: Stamp,
-    origin: Origin,
-) -> Delivery {
-    let (now, slot) = (handle.now(), command.database.slot_of(command.argv().get(1)));
-    // These commands may be repeated, so nothing is lost if their node has gone.
-    let claim = if command.spec.id.is_coordination() { Claim::new(|| true) } else { origin.claim(handle) };
-    let caller =
-        Caller { counts_as_use: command.counts_as_use, ..Caller::internal(command.database, version) };
-    let admitted = refusal_of_node(handle, now, handle.id, slot, is_write(command.spec));
-    let served = match admitted
-        .and_then(|()| try_begin(handle, caller, &claim, &command, Scope::Slot, slot, Some(stamp)))
-    {
-        Ok(Began::Served(executed)) => Ok(executed),
-        Ok(Began::Blocked(mut wait)) => {
-            let served = pin!(wait.served(sleep_until(handle, deadline_ns(now, timeout_ms))));
-            let Either::Left((served, _)) = select(served, origin.cancelled).await else {
-                return unconfirmed(slot);
-            };
-            served.unwrap_or_else(|| Ok((timeout_reply(&command, version), Waits::new())))
+    /// The client has no place in one of its slots.
+    pub(super) async fn next_offer(
+        &mut self,
+        command: &OwnedCommand,
+        pause: Duration,
+    ) -> Result<Option<SlotId>, Refusal> {
+        let router = self.router;
+        if !pause.is_zero() {
+            self.queued_by = None;
+            Box::pin(current::sleep(pause)).await;
         }
-        Err(refusal) => Err(refusal),
-    };
-    match served {
-        Ok((reply, waits)) if handle.released(&waits).await.is_ok() => one_reply(reply),
-        Ok(_) => unconfirmed(slot),
-        Err(refusal) => refusal.into_delivery(),
+        let routes = router.routes();
+        if self.queued_by.take().is_none_or(|own| !Rc::ptr_eq(&own, &routes)) {
+            self.forget_wakeups();
+            for (slot, part) in parts(command) {
+                let target = routes.target(slot).map_err(|why| Refusal::Unavailable(why.into()))?;
+                self.take_place((slot, target), Some(part));
+            }
+        }
+        let (places, mut next_map) = (&self.places, router.next_map());
+        let (_, wakeups) = self.wakeups.as_mut().expect("a command that blocks has a key");
+        let offer = poll_fn(|context| {
+            while let Poll::Ready(Some(Wakeup { waiter, refusal, .. })) = wakeups.poll_next_unpin(context) {
+                if let Some(place) = places.iter().find(|place| place.waiter == waiter) {
+                    return Poll::Ready(refusal.map_or(Ok(Some(place.slot)), Err));
+                }
+            }
+            while next_map.poll_unpin(context).is_ready() {
+                let has_moved = |place: &Place| router.routes().target(place.slot) != Ok(place.target);
+                if places.iter().any(has_moved) || !router.is_open(command.database) {
+                    return Poll::Ready(Ok(None));
+                }
+                next_map = router.next_map();
+            }
+            Poll::Pending
+        });
+        offer.await.inspect(|slot| self.has_offer = slot.is_some())
+    }
+
+    /// The next attempt or [`Call::Queue`] makes the earlier offers void.
+    fn forget_wakeups(&mut self) {
+        self.has_offer = false;
+        while self.wakeups.as_mut().is_some_and(|(_, wakeups)| wakeups.try_recv().is_ok()) {}
+    }
+
+    /// Awaits an offer for a slot. Without a `command`, the next attempt queues the client. At the same primary it keeps its place.
+    fn take_place(&mut self, (slot, target): (SlotId, Target), command: Option<OwnedCommand>) {
+        let (router, wakeup) = (self.router, self.wakeups.get_or_insert_with(unbounded).0.clone());
+        let earlier =
+            self.places.iter().position(|place| place.slot == slot).map(|at| self.places.swap_remove(at));
+        let waiter = match earlier {
+            Some(earlier) if earlier.target == target => earlier.waiter,
+            earlier => {
+                earlier.into_iter().for_each(|place| place.leave(router, true));
+                router.unique_number()
+            }
+        };
+        let way = match (router.link_to(target), command) {
+            (None, Some(command)) => {
+                let waiters = Waiters { node: None, is_fenced: DirtyFlag::default(), wakeup };
+                router.handle.post(target.shard, move |handle| waiters.admit(handle, waiter, command));
+                Way::Here
+            }
+            (Some(_), Some(command)) if !router.routes().has_offers_on_links => {
+                Way::OldCall { _call: legacy::call_for_offer(router, slot, (waiter, command), wakeup) }
+            }
+            (link, command) => {
+                let link = link.expect("only another node queues a client after its attempt");
+                link.await_offer(waiter, wakeup, command);
+                Way::Link(link)
+            }
+        };
+        self.places.push(Place { slot, waiter, target, way });
+    }
+}
+
+impl Drop for Places<'_> {
+    fn drop(&mut self) {
+        self.keep_only(None);
+    }
+}
+
+impl Place {
+    fn leave(self, router: &Router, may_be_queued: bool) {
+        match self.way {
+            Way::Link(link) => link.withdraw(self.waiter, may_be_queued),
+            Way::Here | Way::OldCall { .. } => drop(router.call(self.target, Call::Withdraw(self.waiter))),
+        }
+    }
+}
+
+/// The blocked clients whose offers go the same way, at their primary.
+pub(crate) struct Waiters {
+    /// `None` for this one.
+    pub(crate) node: Option<NodeId>,
+    pub(crate) is_fenced: DirtyFlag,
+    pub(crate) wakeup: UnboundedSender<Wakeup>,
+}
+
+impl Waiters {
+    /// Queues a waiter on this thread's shard, or tells it why not.
+    pub(crate) fn admit(&self, handle: &ShardHandle, waiter: u64, command: OwnedCommand) {
+        let admit = |slot| admit_relayed(handle, handle.now(), (handle.id, slot), false);
+        let admitted = command.slots().into_iter().try_for_each(admit);
+        match admitted.and_then(|()| handle.enter_own().core.admit_database(command.database, false)) {
+            Ok(()) => {
+                self.add(handle.enter_own(), waiter, command);
+            }
+            Err(refusal) => Wakeup::refused(waiter, refusal).send(&self.wakeup),
+        }
+    }
+
+    pub(crate) fn add(&self, mut shard: ShardGuard<'_>, connection: u64, request: OwnedCommand) {
+        let claim = claim_of(shard.handle, self.node, self.is_fenced.clone());
+        let waiter = Waiter { connection, claim, request, whole: None, version: Version::Resp2 };
+        shard.blocked_clients.insert(connection, self.wakeup.clone());
+        shard.core.blocking().await_ready(waiter, self.node);
+        shard.serve_blocked();
+    }
+}
+
+/// The claim of a waiter that is there as long as its node and its link are.
+pub(super) fn claim_of(handle: &ShardHandle, sender: Option<NodeId>, is_fenced: DirtyFlag) -> Claim {
+    let node = handle.node.clone();
+    Claim::new(move || {
+        !is_fenced.is_set() && sender.is_none_or(|sender| !node.map().unreachable.contains(&sender))
+    })
+}
+
+/// Waits until these offers have ended. Later ones do not count, or a busy queue would keep a request waiting for ever.
+pub(crate) async fn await_offers(handle: &ShardHandle, shard: ShardId, mut offers: Vec<u64>, until_ns: u64) {
+    while let Some(&last) = offers.last().filter(|_| handle.now().mono_ns < until_ns) {
+        handle.await_news_of(shard);
+        if handle.try_enter(shard).is_some_and(|shard| !shard.core.blocked.has_offer(last)) {
+            offers.pop();
+        } else {
+            either(handle.woken(), sleep_until(handle, Some(until_ns))).await;
+        }
     }
 }

@@ -1,4 +1,4 @@
-//! Blocking commands: a command that finds nothing waits in the queues of its keys, which its shards serve.
+//! Executes a blocking command on this node. If it finds nothing, it waits in the queues of its keys, which their shards serve.
 
 use std::collections::BTreeSet;
 use std::future::{Future, pending};
@@ -11,25 +11,27 @@ use std::time::Duration;
 use carousel_commands::{Now, awaited_keys, must_wait, reply_still_waiting};
 use carousel_node::clients::Client;
 use carousel_protocol::resp::Version;
-use carousel_protocol::{NodeId, ShardId, SlotId};
+use carousel_protocol::{ShardId, SlotId};
 use carousel_runtime::current;
-use carousel_shard::Refusal;
 use carousel_shard::blocking::{Claim, Waiter};
 use carousel_shard::command::{Caller, OwnedCommand, Scope};
-use carousel_shard::receipts::Stamp;
+use carousel_shard::{CommitWait, Refusal};
 use futures::StreamExt as _;
 use futures::channel::mpsc::{UnboundedReceiver, unbounded};
 use futures::future::{Either, select};
 
 use super::shard::Wakeup;
-use crate::execute::command::Terms;
-use crate::execute::{Executed, command, reply_of};
+use crate::execute::attempt::{Terms, attempt};
+use crate::execute::{Executed, reply_of};
 use crate::transaction::footprint::Footprint;
 use crate::transaction::local::Transaction;
-use crate::worker::{KeptShard, ShardHandle, Waits, waits_on};
+use crate::worker::{KeptShard, ShardHandle, Waits};
 
 /// A command that was delayed for at most this long, by locks or earlier requests, counts as executed on arrival.
 pub(crate) const AT_ONCE_NS: u64 = 10_000_000;
+
+/// A reply's buffer starts with room for a short element.
+const REPLY_BYTES: usize = 320;
 
 /// Whether the client of a delayed command has disconnected, and so must not take an element. A command that runs on
 /// arrival executes even if the client has closed its side.
@@ -71,34 +73,33 @@ pub(crate) enum Began {
 /// Executes a command on one shard, or blocks its client.
 ///
 /// # Errors
-/// As [`command::execute`].
+/// As [`attempt`].
 pub(crate) fn try_begin(
     handle: &Rc<ShardHandle>,
-    caller: Caller,
-    claim: &Claim,
+    (caller, claim): (Caller, &Claim),
     command: &OwnedCommand,
-    scope: Scope,
-    slot: SlotId,
-    mut stamp: Option<Stamp>,
+    (scope, slot): (Scope, SlotId),
+    terms: Terms<'_>,
 ) -> Result<Began, Refusal> {
-    let mut shard = handle.enter_for(handle.owner(slot), (scope == Scope::Slot).then_some(slot))?;
-    let (mut reply, mut waits) = (Vec::new(), Vec::new());
-    let later = stamp.clone();
-    let terms = Terms { client: caller.client, stamp: stamp.as_mut(), ..Terms::default() };
-    let request = caller.request(command.spec, slot, command.argv());
-    let executed = command::execute(&mut shard, handle.now(), scope, request, terms, &mut reply, |wait| {
-        waits.push(wait)
-    });
-    shard.end_batch();
-    executed?;
-    let waits = waits_on(shard.id, waits);
+    let (owner, stamp) = (handle.owner(slot), terms.stamp.as_deref().cloned());
+    let (mut reply, mut waits) = (Vec::with_capacity(REPLY_BYTES), Waits::new());
+    let request = (owner, scope, caller.request(command.spec, slot, command.argv()));
+    let add_wait = |wait| waits.extend((wait != CommitWait::None).then_some((owner, wait)));
+    let shard = attempt(
+        handle,
+        handle.now(),
+        request,
+        Terms { client: caller.client, ..terms },
+        &mut reply,
+        add_wait,
+    )?;
     if !must_wait(command.spec, &reply, caller.version) {
         return Ok(Began::Served((reply, waits)));
     }
     let kept = KeptShard::new(handle, shard);
-    let mut wait = Wait::new(handle, claim, command, caller.version);
+    let mut wait = Wait::new(handle, claim, command, (caller.version, vec![owner]));
     wait.seen = waits;
-    if let Some(stamp) = later {
+    if let Some(stamp) = stamp {
         kept.enter().core.blocked.set_stamp(wait.id, stamp);
     }
     Ok(Began::Blocked(wait))
@@ -107,18 +108,24 @@ pub(crate) fn try_begin(
 /// As [`try_begin`], under the locks of the command's slots. `None` if the client has left during the wait for them.
 pub(crate) async fn begin(
     handle: &Rc<ShardHandle>,
-    caller: Caller,
-    claim: &Claim,
+    (caller, claim): (Caller, &Claim),
     command: &OwnedCommand,
     is_gone: impl Fn() -> bool,
 ) -> Result<Option<Began>, Refusal> {
     let footprint = Footprint::of_command(handle, command.spec, command.argv()).with_locks();
     let mut transaction = Transaction::begin(handle, caller, footprint).await?;
+    let argv = command.argv();
+    let keys =
+        awaited_keys(command.spec, argv).take(if command.spec.id.is_coordination() { 1 } else { usize::MAX });
+    let shards: BTreeSet<_> =
+        keys.map(|index| handle.owner(command.database.slot_of(argv.get(index)))).collect();
     let wait = match (!is_gone()).then(|| transaction.reply_to(command)) {
         Some(reply) if !must_wait(command.spec, &reply, caller.version) => {
             return Ok(Some(Began::Served((reply, transaction.finish()))));
         }
-        nothing => nothing.map(|_| Wait::new(handle, claim, command, caller.version)),
+        nothing => {
+            nothing.map(|_| Wait::new(handle, claim, command, (caller.version, Vec::from_iter(shards))))
+        }
     };
     drop(transaction.finish());
     Ok(wait.map(Began::Blocked))
@@ -132,64 +139,34 @@ pub(crate) struct Wait {
     /// The commits of the state in which [`try_begin`] has found nothing.
     seen: Waits,
     wakeups: UnboundedReceiver<Wakeup>,
-    shards: BTreeSet<ShardId>,
+    /// Those in whose queues it still is.
+    shards: Vec<ShardId>,
     is_coordination: bool,
 }
 
 impl Wait {
     /// The caller has kept the keys' shard, or has had their slots locked, since the command found nothing.
-    fn new(handle: &Rc<ShardHandle>, claim: &Claim, command: &OwnedCommand, version: Version) -> Self {
+    fn new(
+        handle: &Rc<ShardHandle>,
+        claim: &Claim,
+        command: &OwnedCommand,
+        (version, shards): (Version, Vec<ShardId>),
+    ) -> Self {
         static LAST_ID: AtomicU64 = AtomicU64::new(0);
-        let (argv, owner) = (command.argv(), |key: &[u8]| handle.owner(command.database.slot_of(key)));
         let (id, is_coordination) =
             (LAST_ID.fetch_add(1, Ordering::Relaxed), command.spec.id.is_coordination());
-        let shards: BTreeSet<_> = match is_coordination {
-            true => BTreeSet::from([owner(argv.get(1))]),
-            false => awaited_keys(command.spec, argv).map(|index| owner(argv.get(index))).collect(),
-        };
         let (whole, (wakeup, wakeups)) = ((shards.len() > 1).then(|| Arc::new(command.clone())), unbounded());
         for &shard in &shards {
-            let request =
-                if whole.is_some() { command.waiting_on(|key| owner(key) == shard) } else { command.clone() };
-            handle.enter(shard).block(
-                Waiter { connection: id, claim: claim.clone(), request, whole: whole.clone(), version },
-                wakeup.clone(),
-            );
+            let is_own = |key: &[u8]| handle.owner(command.database.slot_of(key)) == shard;
+            let request = if whole.is_some() { command.waiting_on(is_own) } else { command.clone() };
+            let waiter =
+                Waiter { connection: id, claim: claim.clone(), request, whole: whole.clone(), version };
+            let mut shard = handle.enter(shard);
+            shard.blocked_clients.insert(id, wakeup.clone());
+            shard.core.blocking().block(waiter);
         }
-        Self {
-            handle: handle.clone(),
-            id,
-            claim: claim.clone(),
-            seen: Waits::new(),
-            wakeups,
-            shards,
-            is_coordination,
-        }
-    }
-
-    /// Waits on this thread's shard for an [offer](carousel_shard::view::Blocking::await_ready). `id` is a random number of the client's node.
-    pub(crate) fn for_offer(
-        handle: &Rc<ShardHandle>,
-        node: Option<NodeId>,
-        id: u64,
-        claim: Claim,
-        request: OwnedCommand,
-    ) -> Self {
-        let (wakeup, wakeups) = unbounded();
-        handle.enter_own().await_ready(
-            Waiter { connection: id, claim: claim.clone(), request, whole: None, version: Version::Resp2 },
-            node,
-            wakeup,
-        );
-        Self {
-            handle: handle.clone(),
-            id,
-            claim,
-            seen: Waits::new(),
-            wakeups,
-            shards: [handle.id].into(),
-            is_coordination: false,
-        }
+        let (handle, claim) = (handle.clone(), claim.clone());
+        Self { handle, id, claim, seen: Waits::new(), wakeups, shards, is_coordination }
     }
 
     /// Takes the client out of the queues. Returns what a reply waits for that says that the keys had nothing.
@@ -212,7 +189,10 @@ impl Wait {
             (Either::Right(_), _) if self.claim.take() => None,
             (Either::Right((_, wakeup)), _) => wakeup.await,
         };
-        wakeup.map(|Wakeup { reply, waits, refusal }| refusal.map_or(Ok((reply, waits)), Err))
+        if wakeup.is_some() && self.shards.len() == 1 {
+            self.shards.clear();
+        }
+        wakeup.map(|Wakeup { reply, waits, refusal, .. }| refusal.map_or(Ok((reply, waits)), Err))
     }
 }
 

@@ -19,9 +19,10 @@ use futures::future::LocalBoxFuture;
 use super::request::{Begun, Flow, later};
 use super::serve::Connection;
 use super::work::Task;
-use crate::execute::command::{self, Terms, may_visit};
+use crate::execute::attempt::{Terms, admit_relayed, attempt};
+use crate::execute::command::may_visit;
 use crate::execute::observe::{Observer, seen};
-use crate::relay::{caller_of, cut_off_reply, refusal_of_node};
+use crate::relay::{caller_of, cut_off_reply};
 use crate::transaction::exec::execute_relayed;
 use crate::worker::{ShardHandle, Waits};
 
@@ -86,9 +87,7 @@ impl Connection {
             }
             (add(self), wait)
         } else {
-            if !self.may_stay_open()
-                || refusal_of_node(&self.handle, now, shard, slot, traits.writes).is_err()
-            {
+            if !self.may_stay_open() {
                 return None;
             }
             if traits.writes {
@@ -122,11 +121,8 @@ impl Connection {
     ) -> Option<CommitWait> {
         let (out, mut own_wait) = (&mut self.batch.out, CommitWait::None);
         let (start, writes) = (out.len(), terms.stamp.is_some());
-        let mut shard = self.handle.enter_for(shard, Some(request.slot)).ok()?;
-        if shard.core.blocked.has_offers() {
-            return None;
-        }
-        command::execute(&mut shard, now, Scope::Slot, request, terms, out, |wait| own_wait = wait).ok()?;
+        let terms = Terms { follows_offers: true, ..terms };
+        attempt(&self.handle, now, (shard, Scope::Slot, request), terms, out, |wait| own_wait = wait).ok()?;
         if out.len() > self.handle.settings().output_bytes_max {
             // The relay applies the limit to a read alone.
             if !writes {
@@ -158,10 +154,13 @@ impl Connection {
         let is_simple = self.may_stay_open()
             && !traits.publishes
             && self.session.write_quorum.is_none()
-            && refusal_of_node(handle, now, shard, slot, traits.writes).is_ok();
-        let shard = handle.try_enter(shard).filter(|shard| is_simple && !shard.core.blocked.has_offers())?;
-        let mut commands = queued.iter().map(seen).chain([(spec, argv, self.database)]);
-        (shard.is_own() || commands.all(|command| may_visit(&shard, command))).then_some((slot, routes))
+            && admit_relayed(handle, now, (shard, slot), traits.writes).is_ok();
+        let shard = handle.try_enter(shard).filter(|_| is_simple)?;
+        let is_free = |command| {
+            (shard.is_own() || may_visit(&shard, command))
+                && shard.core.blocked.offers_before(command, None).is_empty()
+        };
+        queued.iter().map(seen).chain([(spec, argv, self.database)]).all(is_free).then_some((slot, routes))
     }
 
     /// Executes a script or an `EXEC`. The connection awaits one that takes long.
@@ -228,7 +227,7 @@ async fn execute(
     let outcome = match executed {
         Ok(Some((waits, None))) => Outcome::Executed(reply, waits),
         Ok(Some((waits, Some(messages)))) => match messages.delivered.await {
-            Ok(()) => Outcome::Executed(reply, waits),
+            Ok(_) => Outcome::Executed(reply, waits),
             Err(_) => Outcome::Unconfirmed,
         },
         Ok(None) => Outcome::Refused(Reach::Any),

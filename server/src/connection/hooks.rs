@@ -8,14 +8,16 @@ use carousel_node::clients::session::Replies;
 use carousel_node::metrics::CheckpointKind;
 use carousel_protocol::command_table::{CommandId, CommandSpec, Flags};
 use carousel_protocol::resp::{Argv, RequestParser};
+use carousel_shard::Refusal;
 
 use super::batch::Mark;
 use super::serve::{Connection, Pause};
 use super::window::{Ahead, Window};
+use crate::execute::attempt::{Needs, admit};
 use crate::execute::observe::Observer;
 use crate::execute::script::is_read_only_script;
-use crate::execute::{CANNOT_SAVE, view};
-use crate::plan::{View, is_permitted, is_publish, is_write, may_write};
+use crate::execute::view;
+use crate::plan::{View, is_publish, is_write, may_write};
 
 impl Connection {
     /// Records the time of the executed requests before `end` that are not timed yet.
@@ -62,7 +64,7 @@ impl Connection {
     #[inline]
     pub(super) fn refresh_hooks(&mut self, now: Now) {
         let view = view(&self.handle);
-        let version = (self.handle.node.map.version(), view.is_loading);
+        let version = (self.handle.node.map.version(), self.handle.is_node_loading());
         if self.routed_version.replace(version) != Some(version)
             || self.database.plain() != self.session.database
         {
@@ -82,6 +84,8 @@ impl Connection {
             && self.session.monitor.is_none()
             && self.session.tracking.is_none()
             && node.monitors.is_empty()
+            && !self.handle.is_node_loading()
+            && !node.scripts.running.is_busy()
             && node.pause.kind(now.unix_ms).is_none()
             && node.persistence.is_ok(CheckpointKind::Save);
     }
@@ -104,45 +108,17 @@ impl Connection {
 
     #[cold]
     fn run_with_hooks(&mut self, now: Now, request: Ahead, argv: Argv<'_>) -> ControlFlow<Pause> {
-        let (spec, mut refused) = (request.spec.filter(|spec| spec.arity_ok(argv.len())), None);
-        let pause = match spec {
-            Some(spec) if self.is_paused(spec, argv, now) => Some(Pause::Parked),
-            spec => spec.and_then(|spec| self.pause_for_mode(spec, argv)),
-        };
-        if let Some(pause) = pause {
+        let spec = request.spec.filter(|spec| spec.arity_ok(argv.len()));
+        if let Some(pause) = spec.and_then(|spec| self.pause_for_mode(spec, argv)) {
             self.meter.exclude_last();
             return ControlFlow::Break(pause);
         }
-        let spec = spec.filter(|spec| {
-            (self.caller().user.is_some() || spec.flags.contains(Flags::NOAUTH))
-                && is_permitted(self.multi.limits(&self.session), spec, argv)
-        });
         self.observer = Observer::of(&self.session);
-        match spec {
-            Some(spec) if self.writes(spec) && self.handle.node.cannot_save() => refused = Some(CANNOT_SAVE),
-            Some(spec)
-                if self.session.monitor.is_some()
-                    && (is_write(spec) || spec.flags.contains(Flags::READONLY)) =>
-            {
-                refused = Some("ERR Replica can't interact with the keyspace")
-            }
-            Some(spec) if !self.multi.is_open() => {
-                self.observer.track(&self.handle, (spec, argv, self.database))
-            }
-            _ => {}
-        }
         let (wanted, mark) = (self.session.replies, self.batch.mark());
         if wanted == Replies::SkipNext {
             self.session.replies = Replies::SkipThis;
         }
-        let flow = match spec.zip(refused) {
-            Some((spec, why)) => {
-                let refusal = self.rejection(spec, why);
-                self.refuse(spec.entry_for(argv), refusal);
-                ControlFlow::Continue(())
-            }
-            None => self.run(now, request, argv),
-        };
+        let flow = self.run(now, request, argv);
         match flow {
             // It will be tried again, or ends later.
             ControlFlow::Break(Pause::Parked | Pause::Behind(_)) => self.session.replies = wanted,
@@ -152,34 +128,49 @@ impl Connection {
         flow
     }
 
-    /// Whether a command may change data. For `EXEC`, the queued commands decide.
-    fn writes(&self, spec: &CommandSpec) -> bool {
-        is_write(spec) || spec.id == CommandId::Exec && self.multi.writes()
+    /// Refuses a permitted command that the node or this client cannot execute now. Otherwise it tracks the command's keys.
+    #[cold]
+    pub(super) fn admit(
+        &mut self,
+        now: Now,
+        spec: &'static CommandSpec,
+        argv: Argv<'_>,
+    ) -> Result<(), Refusal> {
+        let needs = Needs {
+            flags: spec.flags_for(argv),
+            writes: is_write(spec) || spec.id == CommandId::Exec && self.multi.writes(),
+            paused_by: self.handle.is_paused(now).then(|| self.paused_by(spec, argv)).flatten(),
+            is_relayed: false,
+        };
+        match admit(&self.handle, now, needs) {
+            Err(refusal) if refusal.waits() => return Err(refusal),
+            Err(refusal) => return Err(self.rejection(spec, &refusal.into_text())),
+            Ok(()) => {}
+        }
+        if self.session.monitor.is_some() && (is_write(spec) || spec.flags.contains(Flags::READONLY)) {
+            return Err(self.rejection(spec, "ERR Replica can't interact with the keyspace"));
+        }
+        if !self.multi.is_open() {
+            self.observer.track(&self.handle, (spec, argv, self.database));
+        }
+        Ok(())
     }
 
-    fn is_paused(&self, spec: &CommandSpec, argv: Argv<'_>, now: Now) -> bool {
-        match self.handle.node.pause.kind(now.unix_ms) {
-            None => false,
-            Some(PauseKind::Writes) if spec.id == CommandId::Exec => {
-                self.multi.commands().iter().any(|command| self.counts_as_write(command.spec, command.argv()))
-            }
-            Some(PauseKind::Writes) => self.counts_as_write(spec, argv),
+    /// See [`Needs::paused_by`].
+    fn paused_by(&self, spec: &CommandSpec, argv: Argv<'_>) -> Option<PauseKind> {
+        let is = |name: &[u8]| spec.id == CommandId::Client && argv.get(1).eq_ignore_ascii_case(name);
+        let queued = if spec.id == CommandId::Exec { self.multi.commands() } else { &[] };
+        let mut commands = queued.iter().map(|command| (command.spec, command.argv())).chain([(spec, argv)]);
+        match commands.any(|(spec, argv)| self.counts_as_write(spec, argv)) {
+            true => Some(PauseKind::Writes),
             // A client must be able to change or end the pause.
-            Some(PauseKind::All) => {
-                spec.id != CommandId::Client
-                    || argv.len() < 2
-                    || !argv.get(1).eq_ignore_ascii_case(b"UNPAUSE")
-                        && !argv.get(1).eq_ignore_ascii_case(b"PAUSE")
-            }
+            false => (!is(b"PAUSE") && !is(b"UNPAUSE")).then_some(PauseKind::All),
         }
     }
 
     /// Whether `CLIENT PAUSE WRITE` holds a command up.
     fn counts_as_write(&self, spec: &CommandSpec, argv: Argv<'_>) -> bool {
-        // Looking for a script's flags compiles and caches it.
-        let may_run =
-            || self.caller().user.is_some() && is_permitted(self.multi.limits(&self.session), spec, argv);
-        may_write(spec) && !(may_run() && is_read_only_script(&self.handle, spec, argv))
+        may_write(spec) && !is_read_only_script(&self.handle, spec, argv)
             || is_publish(spec)
             || spec.id == CommandId::PfCount
     }

@@ -69,7 +69,7 @@ impl Connection {
             && slots.all(|slot| self.is_primary_of(slot))
     }
 
-    pub(super) fn is_primary_of(&self, slot: SlotId) -> bool {
+    pub(crate) fn is_primary_of(&self, slot: SlotId) -> bool {
         self.router.routes().target(slot).is_ok_and(|target| target.node.is_none())
     }
 

@@ -17,7 +17,7 @@ use futures::future::{OptionFuture, join, join_all};
 
 use super::input::Input;
 use super::serve::Connection;
-use crate::blocking::client::Unserved;
+use crate::blocking::blocked::Unserved;
 use crate::blocking::wait::deadline_ns;
 use crate::execute::session::syncs_always;
 use crate::execute::{Failure, error_reply, reply_of};
@@ -42,7 +42,7 @@ async fn count_replicas(
             let shard = handle.enter_own();
             let marks = slots.marks_on(&shard.core);
             // The marked records may have been deferred.
-            shard.end_batch();
+            handle.touch();
             (shard.id, Arc::new(marks))
         })
     });

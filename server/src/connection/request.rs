@@ -7,12 +7,12 @@ use carousel_admin::control_request::ControlRequest;
 use carousel_admin::{debug_refusal, run_connection_command};
 use carousel_commands::subcommand::wrong_subcommand;
 use carousel_commands::{Now, cluster_scan_without_slot, is_flush};
-use carousel_node::LOADING;
 use carousel_protocol::command_table::{CommandId, CommandSpec, EntryId, Place};
 use carousel_protocol::resp::{Argv, ReplyWriter};
 use carousel_protocol::{ShardId, SlotId};
 use carousel_shard::backup::slot_of_backup_request;
 use carousel_shard::command::{Caller, OwnedCommand, Scope};
+use carousel_shard::databases::needs_proxy_port;
 use carousel_shard::{CommitWait, Consistency, Refusal, Request};
 use futures::FutureExt as _;
 
@@ -21,9 +21,11 @@ use super::serve::{Connection, Pause};
 use super::window::{Ahead, Window};
 use super::work::{Task, Work};
 use crate::all_nodes::scope::Scoped;
-use crate::execute::command::Terms;
-use crate::execute::{Executed, caller, command, error_reply, malformed, script, takes_steps};
-use crate::plan::{CROSS_SLOT, Plan, Rejection, Relayed, Target, may_write, plan, uses_database};
+use crate::execute::attempt::{Terms, attempt};
+use crate::execute::{Executed, caller, error_reply, malformed, script, takes_steps};
+use crate::plan::{
+    CROSS_SLOT, Plan, Rejection, Relayed, Target, may_write, plan, route_forwarded, uses_database,
+};
 use crate::transaction::exec::aborted_because;
 use crate::transaction::footprint::Footprint;
 use crate::transaction::local::{OVERTAKEN_NS, Transaction};
@@ -111,7 +113,10 @@ impl Connection {
         (spec, slot): (&'static CommandSpec, Option<SlotId>),
         argv: Argv<'_>,
     ) -> Flow {
-        let plan = plan(spec, argv, slot, self.caller(), self.multi.limits(&self.session), &self.view);
+        let mut plan = plan(spec, argv, slot, self.caller(), self.multi.limits(&self.session), &self.view);
+        if !self.is_plain && !matches!(plan, Plan::Reject(_)) {
+            self.admit(now, spec, argv)?;
+        }
         if let Plan::Reject(rejection) = plan {
             return self.reject(rejection, spec, argv);
         }
@@ -123,15 +128,16 @@ impl Connection {
         {
             return Err(self.rejection(spec, &text));
         }
-        let plan = if self.session.is_on_replica_port() {
-            self.plan_at_replica(plan, (spec, slot), argv)?
-        } else {
-            plan
-        };
-        if !self.database.is_sharded() && !self.session.relays() && uses_database(spec, slot) {
-            return self.run_unsharded_on_client_port(spec, slot, argv);
-        }
-        if self.handle.is_in_cluster() && !self.session.relays() && may_write(spec) {
+        if self.session.is_on_replica_port() {
+            plan = self.plan_at_replica(plan, (spec, slot), argv)?;
+        } else if self.view.relays {
+            // Its writes are noted when they are relayed.
+        } else if !self.database.is_sharded() && uses_database(spec, slot) {
+            let caller = Caller { database: self.database, ..self.caller() };
+            let forwards = self.session.forwards && !self.multi.is_open();
+            let plan = route_forwarded((spec, argv), slot, (caller, forwards), &self.view);
+            return self.run_plan(now, plan, spec, argv);
+        } else if self.handle.is_in_cluster() && may_write(spec) {
             self.written.note(slot);
         }
         match plan {
@@ -155,7 +161,9 @@ impl Connection {
         if self.lacks_map {
             self.await_map(now, plan, spec)?;
         }
-        if self.session.write_quorum.is_some() && self.session.relays() {
+        if self.session.write_quorum.is_some()
+            && (self.view.relays || matches!(plan, Plan::Relayed(Relayed::Slot(_))))
+        {
             self.admit_write_quorum(spec)?;
         }
         if spec.id == CommandId::Debug
@@ -245,14 +253,8 @@ impl Connection {
         // Nearly every reply waits for one thing at most, and that needs no allocation.
         let mut waits = (CommitWait::None, Vec::new());
         let wait = |wait| if waits.0 == CommitWait::None { waits.0 = wait } else { waits.1.push(wait) };
-        let needs_primary = scope == Scope::Slot && !terms.consistency.0.reads_at_replicas;
-        let executed = match self.handle.enter_for(shard, needs_primary.then_some(slot)) {
-            Ok(mut shard) => {
-                command::execute(&mut shard, now, scope, request, terms, &mut self.batch.out, wait)
-            }
-            Err(refusal) => Err(refusal),
-        };
-        if let Err(refusal) = executed {
+        let executed = attempt(&self.handle, now, (shard, scope, request), terms, &mut self.batch.out, wait);
+        if let Err(refusal) = executed.map(drop) {
             return self.not_executed(now, shard, scope, request, refusal);
         }
         self.batch.add_wait(shard, waits.0, start);
@@ -478,8 +480,7 @@ impl Connection {
                 let context = if self.multi.is_open() { Context::Multi } else { Context::TopLevel };
                 &self.observer.denied(&self.handle, limits.account, (spec, argv, limits.database), context)
             }
-            Rejection::Loading => LOADING,
-            Rejection::Busy => self.handle.node.scripts.running.busy_error(),
+            Rejection::Unsharded => &needs_proxy_port(self.database),
             Rejection::CrossSlot => {
                 // Clients compare the text of this error with Redis', so only the log can name the cure.
                 static HINT: std::sync::Once = std::sync::Once::new();

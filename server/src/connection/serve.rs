@@ -355,10 +355,6 @@ impl Connection {
         if !matches!(pause, Pause::Parked) {
             self.blocker = None;
         }
-        // With several shards, each request has done this for its own.
-        if self.view.shard_count == 1 {
-            self.handle.enter_own().end_batch();
-        }
         self.share_subscriptions();
         self.outbox.seal(&mut self.batch);
         self.handle.release_mutex();

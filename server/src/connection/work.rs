@@ -162,16 +162,9 @@ impl Connection {
                 execute_locked(handle, caller, command).await?
             }
             Task::AtOwner(shard, scope, slot) => {
-                match execute_at_owner(
-                    handle,
-                    caller,
-                    self.consistency(begun),
-                    command.clone(),
-                    shard,
-                    scope,
-                    slot,
-                )
-                .await
+                let consistency = self.consistency(begun);
+                match execute_at_owner(handle, caller, consistency, command.clone(), (shard, scope, slot))
+                    .await
                 {
                     Err(Failure::Refused(refusal)) if self.relays_after(&refusal) => {
                         timed(alone(self.read_at_primary(command, slot, input).await))

@@ -3,11 +3,13 @@
 //!
 //! | module | job |
 //! |---|---|
-//! | [`command`] | one command, under its shard's mutex |
+//! | [`attempt`] | admits, executes and retries a command |
+//! | [`command`] | a command that needs another thread, or locks |
 //! | [`script`] | scripts, in a [`context`] that `EXEC` uses too |
 //! | [`session`] | commands without keys |
 //! | [`observe`] | statistics, the slow log, `MONITOR`, tracking and the ACL log |
 
+pub(crate) mod attempt;
 pub(crate) mod command;
 pub(crate) mod context;
 pub(crate) mod copy;
@@ -30,9 +32,6 @@ use carousel_shard::command::Caller;
 pub(crate) use self::copy::takes_steps;
 use crate::plan::View;
 use crate::worker::{ShardHandle, Stopped, Waits};
-
-pub(crate) const CANNOT_SAVE: &str = "MISCONF The last checkpoint has failed, and without a log a restart finds nothing newer: writes are refused \
-until one succeeds. The server's log says why (setting stop-writes-on-bgsave-error)";
 
 /// A reply, and what it waits for.
 pub(crate) type Executed = (Vec<u8>, Waits);
@@ -83,8 +82,6 @@ pub(crate) fn view(handle: &ShardHandle) -> View {
         own_slot: handle.first_slot(),
         shard_count: handle.shard_count,
         may_cross_slots: handle.may_cross_slots(),
-        is_loading: handle.is_node_loading(),
-        is_busy: handle.node.scripts.running.is_busy(),
         relays: false,
     }
 }

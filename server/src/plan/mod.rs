@@ -28,9 +28,6 @@ pub(crate) struct View {
     pub(crate) shard_count: u16,
     /// One command may use keys of several slots.
     pub(crate) may_cross_slots: bool,
-    pub(crate) is_loading: bool,
-    /// A script has run for longer than `busy-reply-threshold`.
-    pub(crate) is_busy: bool,
     /// The request is carried to the primaries of its slots instead of being redirected. It may cross slots.
     pub(crate) relays: bool,
 }
@@ -88,9 +85,9 @@ pub(crate) enum Rejection {
     NoAuth,
     /// The user lacks a command, key, channel or database: see [`carousel_acl::Denial`].
     NoPermission,
-    Loading,
-    Busy,
     CrossSlot,
+    /// Its database is unsharded or mixed, and its client does not relay.
+    Unsharded,
 }
 
 /// What the commands of a user with any restriction are checked against.
@@ -119,10 +116,6 @@ pub(crate) fn plan(
         Rejection::NoAuth
     } else if !is_permitted(limits, spec, argv) {
         Rejection::NoPermission
-    } else if view.is_loading && !spec.flags_for(argv).contains(Flags::LOADING) {
-        Rejection::Loading
-    } else if view.is_busy && !spec.flags_for(argv).contains(Flags::ALLOW_BUSY) {
-        Rejection::Busy
     } else {
         return route(spec, argv, slot, caller, view);
     })
@@ -197,6 +190,21 @@ pub(crate) fn route(
         relayed::route(here, spec, argv, caller.database).map_or(here, Plan::Relayed)
     } else {
         here
+    }
+}
+
+/// The plan of a command on keys of an unsharded or mixed database, for a client that does not relay. Only one that `forwards`, after
+/// `CLIENT FORWARD ON`, can use those keys.
+#[cold]
+pub(crate) fn route_forwarded(
+    (spec, argv): (&'static CommandSpec, Argv<'_>),
+    slot: Option<SlotId>,
+    (caller, forwards): (Caller, bool),
+    view: &View,
+) -> Plan {
+    match route(spec, argv, slot, caller, view) {
+        Plan::Data(Target::One(_, Scope::Slot, slot)) if forwards => Plan::Relayed(Relayed::Slot(slot)),
+        _ => Plan::Reject(Rejection::Unsharded),
     }
 }
 
@@ -421,14 +429,7 @@ mod tests {
 
     fn lone() -> View {
         let own_slot = SlotId::new(0).unwrap();
-        View {
-            own_slot,
-            shard_count: 2,
-            may_cross_slots: true,
-            is_loading: false,
-            is_busy: false,
-            relays: false,
-        }
+        View { own_slot, shard_count: 2, may_cross_slots: true, relays: false }
     }
 
     fn planned(line: &str, user: Option<User>, view: View) -> Plan {
@@ -475,13 +476,8 @@ mod tests {
 
     #[test]
     fn checks_come_in_the_order_that_clients_expect() {
-        let worst = View { is_loading: true, is_busy: true, ..lone() };
-        assert_eq!(planned("GET", None, worst), Plan::Reject(Rejection::Arity));
-        assert_eq!(planned("CLIENT NOPE", None, worst), Plan::Reject(Rejection::Subcommand));
-        assert_eq!(planned("GET a", None, worst), Plan::Reject(Rejection::NoAuth));
-        assert_eq!(planned("GET a", Some(User::Unlimited), worst), Plan::Reject(Rejection::Loading));
-        let busy = View { is_busy: true, ..lone() };
-        assert_eq!(planned("PING", Some(User::Unlimited), busy), Plan::Reject(Rejection::Busy));
-        assert_eq!(planned("SCRIPT KILL", Some(User::Unlimited), busy), Plan::Session);
+        assert_eq!(planned("GET", None, lone()), Plan::Reject(Rejection::Arity));
+        assert_eq!(planned("CLIENT NOPE", None, lone()), Plan::Reject(Rejection::Subcommand));
+        assert_eq!(planned("GET a", None, lone()), Plan::Reject(Rejection::NoAuth));
     }
 }

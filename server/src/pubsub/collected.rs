@@ -25,7 +25,7 @@ pub(crate) struct Collected {
 /// Messages that are on their way. The reply to their request waits for them.
 pub(crate) struct Underway {
     /// Fails if they were dropped, because their commit is not confirmed.
-    pub(crate) delivered: oneshot::Receiver<()>,
+    pub(crate) delivered: oneshot::Receiver<usize>,
     pub(crate) bytes: usize,
 }
 
@@ -78,8 +78,6 @@ impl Context {
             ToRouter::Publish(Publication { slot, id, commands, waits, done }),
         );
         let waits = self.finish();
-        // Waking a task of another thread may have to wait for that thread, which may be waiting for the mutex.
-        handle.release_mutex();
         let _ = tell_waits.send(if id.is_some() { waits.clone() } else { Waits::new() });
         (waits, Some(Underway { delivered, bytes }))
     }

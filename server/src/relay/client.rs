@@ -9,8 +9,7 @@ use carousel_protocol::SlotId;
 use carousel_protocol::command_table::{CommandId, CommandSpec, Flags, Group};
 use carousel_protocol::resp::Argv;
 use carousel_relay::{ClientMarks, Fate, Options, Reach, RequestId, Traits};
-use carousel_shard::command::{Caller, OwnedCommand, Scope};
-use carousel_shard::databases::needs_proxy_port;
+use carousel_shard::command::{Caller, OwnedCommand};
 use carousel_shard::{Refusal, Request};
 use futures::FutureExt as _;
 
@@ -23,7 +22,7 @@ use crate::connection::work::Task;
 use crate::execute::observe::Observer;
 use crate::execute::session::execute_in_session;
 use crate::execute::{each_shard, error_reply};
-use crate::plan::{Plan, Relayed, Target, is_script, route};
+use crate::plan::{Plan, Relayed, Target, is_script};
 
 /// What a request on several slots counts towards the bound of its connection. Few of those run at a time.
 const TRANSACTION_BYTES: usize = 16 << 10;
@@ -99,27 +98,6 @@ impl Connection {
                 (Reach::Slot(slot), Traits::default().with_message())
             }
             _ => (Reach::Message, Traits::default()),
-        }
-    }
-
-    /// Refuses a command on keys of an unsharded or mixed database, unless the client has sent `CLIENT FORWARD ON`.
-    #[cold]
-    pub(crate) fn run_unsharded_on_client_port(
-        &mut self,
-        spec: &'static CommandSpec,
-        slot: Option<SlotId>,
-        argv: Argv<'_>,
-    ) -> Flow {
-        match route(spec, argv, slot, Caller { database: self.database, ..self.caller() }, &self.view) {
-            Plan::Data(Target::One(_, Scope::Slot, slot))
-                if self.session.forwards && !self.multi.is_open() =>
-            {
-                if self.session.write_quorum.is_some() {
-                    self.admit_write_quorum(spec)?;
-                }
-                self.run_relayed(self.handle.now(), Relayed::Slot(slot), spec, argv)
-            }
-            _ => refused(needs_proxy_port(self.database)),
         }
     }
 

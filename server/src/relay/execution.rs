@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use carousel_commands::{Now, must_wait};
@@ -15,15 +16,17 @@ use carousel_shard::command::{Caller, Scope, User};
 use carousel_shard::distributed::Blob;
 use carousel_shard::{CommitWait, Consistency, Refusal, Request};
 
-use super::serve::{WAIT_NS_MAX, refusal_of_node};
-use crate::blocking::wait::{AT_ONCE_NS, sleep_until};
-use crate::execute::command::{Terms, may_visit};
+use super::serve::WAIT_NS_MAX;
+use crate::blocking::offers::{Waiters, await_offers};
+use crate::blocking::wait::AT_ONCE_NS;
+use crate::execute::attempt::{Patience, Terms, admit_relayed, attempt};
+use crate::execute::command::may_visit;
 use crate::execute::observe::{Observer, Seen, seen};
-use crate::execute::{command, error_reply, script};
+use crate::execute::{error_reply, script};
 use crate::plan::{is_publish, is_script, may_write};
 use crate::pubsub::collected::Underway;
 use crate::transaction::exec::{execute_relayed, refusal_of_exec};
-use crate::worker::{ShardGuard, ShardHandle, either};
+use crate::worker::{ShardGuard, ShardHandle};
 
 const REPLY_TOO_LONG: &str =
     "ERR the command was executed, but its reply is beyond client-output-buffer-limit";
@@ -64,13 +67,6 @@ pub(super) fn commands_of(requests: &Requests, index: usize) -> impl Iterator<It
     std::iter::once((spec, argv, database)).chain(requests.queued(index).iter().map(seen))
 }
 
-/// The quorum that a request's client has chosen.
-#[inline]
-fn terms_of<'a>(requests: &Requests, index: usize) -> Terms<'a> {
-    let consistency = Consistency { write_quorum: requests.write_quorum(index), ..Consistency::default() };
-    Terms { consistency: (consistency, 0), ..Terms::default() }
-}
-
 /// The digests by which a request names scripts.
 pub(super) fn digests_of(requests: &Requests, index: usize) -> impl Iterator<Item = &[u8]> {
     commands_of(requests, index)
@@ -85,6 +81,8 @@ pub(super) struct Execution {
     requests: Requests,
     next: usize,
     sources: BTreeMap<Blob, Blob>,
+    /// Those of its link.
+    waiters: Option<Arc<Waiters>>,
     observer: Observer,
     tracker: Option<RequestTracker>,
     pub(crate) results: Results,
@@ -115,7 +113,7 @@ impl Execution {
     pub(crate) fn new(
         (shard, receiver): (ShardId, Box<Receiver>),
         (requests, sources): (Requests, BTreeMap<Blob, Blob>),
-        observer: Observer,
+        (observer, waiters): (Observer, Option<Arc<Waiters>>),
         now: Now,
     ) -> Box<Self> {
         let (results, tracker) = (Results::with_capacity(requests.count()), observer.tracker.clone());
@@ -126,6 +124,7 @@ impl Execution {
             requests,
             next: 0,
             sources,
+            waiters,
             observer,
             tracker,
             results,
@@ -161,15 +160,13 @@ impl Execution {
                 self.prefetch(&handle.enter(shard));
             }
             if self.receiver.begin(slot, self.requests.queued(index).len(), &mut self.results) {
-                if !self.execute_plain(handle) {
+                // Such a limit needs a buffer of its own for each reply.
+                if handle.settings().has_hard_output_limit || self.attempt_next(handle, true).is_err() {
                     return Halt::MayWait;
                 }
                 self.receiver.end(slot, Status::Answered, &mut self.results);
             }
             self.next += 1;
-        }
-        if self.shard == handle.id {
-            handle.enter_own().end_batch();
         }
         self.receiver.finish_sharing(&mut self.results);
         Halt::Finished
@@ -202,7 +199,6 @@ impl Execution {
                     if spent > SPENT_MAX {
                         self.receiver.defer_rest();
                     }
-                    handle.enter_own().end_batch();
                     current::yield_now().await;
                     resumed = handle.now();
                     self.now = resumed;
@@ -212,28 +208,60 @@ impl Execution {
         }
     }
 
-    /// Executes the admitted request if it is a data command that nothing holds up. Returns whether it has.
+    /// Executes the admitted request if nothing holds it up. `EXEC`, scripts and messages need a transaction, and get
+    /// [`Refusal::NotAlone`].
     #[inline]
-    fn execute_plain(&mut self, handle: &ShardHandle) -> bool {
-        let Self { shard, receiver, requests, observer, results, now, .. } = self;
-        let (request, start) = (requests.get(self.next), results.out.len());
-        let terms = Terms {
-            stamp: may_write(request.spec).then_some(&mut receiver.stamp),
-            ..terms_of(requests, self.next)
-        };
-        let needs_more = requests.has_options(self.next)
-            || is_script(request.spec)
-            || handle.settings().has_hard_output_limit;
-        let is_done = !needs_more
-            && enter(handle, *now, *shard, request, terms.stamp.is_some()).is_ok_and(|mut shard| {
-                !shard.core.blocked.has_offers() && attempt(&mut shard, *now, request, terms, results).is_ok()
-            });
-        if is_done {
-            let began = std::mem::replace(now, handle.now());
-            let command = (request.spec, request.argv, request.database);
-            observer.ran(handle, command, &results.out[start..], Some(now.mono_ns - began.mono_ns));
+    fn attempt_next(&mut self, handle: &ShardHandle, follows_offers: bool) -> Result<(), Refusal> {
+        let Self { shard, receiver, requests, results, .. } = self;
+        let (request, options) = (requests.get(self.next), requests.options(self.next));
+        if request.spec.id == CommandId::Exec || is_script(request.spec) || is_publish(request.spec) {
+            return Err(Refusal::NotAlone);
         }
-        is_done
+        let terms = Terms {
+            client: options.and_then(|options| options.client.author).unwrap_or(0),
+            consistency: (
+                Consistency { write_quorum: requests.write_quorum(self.next), ..Consistency::default() },
+                0,
+            ),
+            stamp: may_write(request.spec).then_some(&mut receiver.stamp),
+            is_relayed: true,
+            follows_offers,
+            waiter: options.and_then(|options| options.waiter),
+        };
+        let (start, mut own_wait) = (results.out.len(), CommitWait::None);
+        let request = (*shard, Scope::Slot, request);
+        attempt(handle, self.now, request, terms, &mut results.out, |wait| own_wait = wait)?;
+        results.wait_for(own_wait);
+        // Beyond the limit, the shard cuts a reply off.
+        if results.out.len() > handle.settings().output_bytes_max {
+            cut_off_reply(&mut results.out, start);
+        }
+        self.note_reply(handle, start);
+        Ok(())
+    }
+
+    /// The admitted request has its reply from `start` on. Has it observed, or moves its blocked client in or out of the queues.
+    #[inline]
+    fn note_reply(&mut self, handle: &ShardHandle, start: usize) {
+        let (request, reply) = (self.requests.get(self.next), &self.results.out[start..]);
+        let began = std::mem::replace(&mut self.now, handle.now());
+        match self.requests.options(self.next).filter(|options| options.is_part) {
+            None => {
+                let command = (request.spec, request.argv, request.database);
+                self.observer.ran(handle, command, reply, Some(self.now.mono_ns - began.mono_ns));
+            }
+            Some(&Options { waiter: Some(waiter), .. })
+                if !must_wait(request.spec, reply, request.version) =>
+            {
+                handle.enter(self.shard).withdraw(waiter);
+            }
+            Some(&Options { waiter: Some(waiter), queues: true, .. })
+                if let Some(waiters) = &self.waiters =>
+            {
+                waiters.add(handle.enter(self.shard), waiter, request.into());
+            }
+            Some(_) => {}
+        }
     }
 
     /// Gives the admitted request its result.
@@ -276,8 +304,31 @@ impl Execution {
 
     /// Executes the admitted request, whatever it has to wait for.
     async fn execute_next(&mut self, handle: &Rc<ShardHandle>) -> Result<Status, Refusal> {
-        let Self { shard, receiver, requests, observer, results, now, .. } = self;
-        let stamp = &mut receiver.stamp;
+        let (index, shard, spec) = (self.next, self.shard, self.requests.get(self.next).spec);
+        let options = self.requests.options(index);
+        // Only its node knows whether the client of a blocking command is still there, so that soon goes back.
+        let is_blocking = spec.place == Place::Blocking && options.is_some_and(|options| options.is_part);
+        let until_ns = self.arrived_ns + if is_blocking { AT_ONCE_NS } else { WAIT_NS_MAX };
+        let waiter = options.and_then(|options| options.waiter);
+        let offers = commands_of(&self.requests, index)
+            .flat_map(|command| handle.enter(shard).core.blocked.offers_before(command, waiter));
+        await_offers(handle, shard, offers.collect(), until_ns).await;
+        let attempt = || {
+            self.now = handle.now();
+            self.attempt_next(handle, false)
+        };
+        match Patience::Until(until_ns).retry(handle, attempt).await {
+            Err(Refusal::NotAlone) => Box::pin(self.execute_as_transaction(handle, until_ns)).await,
+            executed => executed.map(|()| Status::Answered),
+        }
+    }
+
+    async fn execute_as_transaction(
+        &mut self,
+        handle: &Rc<ShardHandle>,
+        until_ns: u64,
+    ) -> Result<Status, Refusal> {
+        let Self { shard, receiver, requests, observer, results, .. } = self;
         for digest in digests_of(requests, self.next)
             .filter(|digest| !self.sources.is_empty() && script::cached(handle, digest).is_none())
         {
@@ -285,89 +336,33 @@ impl Execution {
         }
         let writes = commands_of(requests, self.next)
             .any(|(spec, argv, _)| may_write(spec) && !script::is_read_only_script(handle, spec, argv));
-        let (options, request, start) =
-            (requests.take_options(self.next), requests.get(self.next), results.out.len());
-        let (waiter, is_part, spec) = (options.waiter, options.is_part, request.spec);
-        // Only the proxy knows whether the client of a blocking command is still there, so that soon goes back.
-        let until_ns =
-            self.arrived_ns + if is_part && spec.place == Place::Blocking { AT_ONCE_NS } else { WAIT_NS_MAX };
-        if handle.enter(*shard).core.blocked.has_offers() {
-            let commands = options.queued.iter().map(seen).chain([(spec, request.argv, request.database)]);
-            let mut offers: Vec<_> = commands
-                .flat_map(|command| handle.enter(*shard).core.blocked.offers_before(command, waiter))
-                .collect();
-            // Later offers do not count, or a busy queue would keep it waiting for ever.
-            while let Some(&last) = offers.last().filter(|_| now.mono_ns < until_ns) {
-                if handle.try_enter(*shard).is_some_and(|shard| has_offer_ended(&shard, last)) {
-                    offers.pop();
-                } else {
-                    handle.enter_own().end_batch();
-                    either(handle.woken(), sleep_until(handle, Some(until_ns))).await;
-                    *now = handle.now();
-                }
+        let (options, write_quorum) =
+            (requests.take_transaction(self.next), requests.write_quorum(self.next));
+        let (request, start) = (requests.get(self.next), results.out.len());
+        let admit = || admit_relayed(handle, handle.now(), (*shard, request.slot), writes);
+        Patience::Until(until_ns).retry(handle, admit).await?;
+        (observer.tracker, observer.reports_reads) =
+            (self.tracker.clone().filter(|_| options.tracks_reads), options.tracks_reads);
+        let client = (caller_of(handle, request, &options)?, &*observer);
+        let (command, stamp) = ((request.into(), request.slot, options), &mut receiver.stamp);
+        let executed = execute_relayed(handle, client, command, (stamp, until_ns), &mut results.out);
+        let Some((waits, underway)) = executed.await? else { return Ok(Status::NeedsOtherSlots) };
+        if let Some(underway) = underway {
+            self.message_bytes += underway.bytes;
+            self.underway.push(underway);
+        }
+        if let Some(copies) = write_quorum.filter(|_| waits.is_empty()) {
+            results.wait_for(handle.enter(*shard).core.slots.wait_for_copies(request.slot, copies));
+        }
+        for (other, wait) in waits {
+            // Only a node without other members lets a request reach another shard.
+            if other == *shard {
+                results.wait_for(wait.at_least(write_quorum));
+            } else if let Err(unknown) = handle.released(&[(other, wait)]).await {
+                results.out.splice(start.., unknown);
             }
         }
-        let executed = loop {
-            let terms = Terms {
-                client: options.client.author.unwrap_or(0),
-                stamp: writes.then_some(&mut *stamp),
-                waiter,
-                ..terms_of(requests, self.next)
-            };
-            let executed = enter(handle, *now, *shard, request, writes)
-                .and_then(|mut shard| attempt(&mut shard, *now, request, terms, results));
-            if executed.as_ref().is_err_and(Refusal::waits) && now.mono_ns < until_ns {
-                handle.enter_own().end_batch();
-                handle.woken().await;
-                *now = handle.now();
-                if now.mono_ns < until_ns {
-                    continue;
-                }
-            }
-            break executed;
-        };
-        match executed {
-            Err(Refusal::NotAlone) => {
-                (observer.tracker, observer.reports_reads) =
-                    (self.tracker.clone().filter(|_| options.tracks_reads), options.tracks_reads);
-                let client = (caller_of(handle, request, &options)?, &*observer);
-                let executed = Box::pin(execute_relayed(
-                    handle,
-                    client,
-                    (request.into(), request.slot, options),
-                    (stamp, until_ns),
-                    &mut results.out,
-                ));
-                let Some((waits, underway)) = executed.await? else { return Ok(Status::NeedsOtherSlots) };
-                if let Some(underway) = underway {
-                    self.message_bytes += underway.bytes;
-                    self.underway.push(underway);
-                }
-                if let Some(copies) = requests.write_quorum(self.next).filter(|_| waits.is_empty()) {
-                    results.wait_for(handle.enter(*shard).core.slots.wait_for_copies(request.slot, copies));
-                }
-                for (other, wait) in waits {
-                    // Only a node without other members lets a request reach another shard.
-                    if other == *shard {
-                        results.wait_for(wait.at_least(requests.write_quorum(self.next)));
-                    } else if let Err(unknown) = handle.released(&[(other, wait)]).await {
-                        results.out.splice(start.., unknown);
-                    }
-                }
-            }
-            executed => executed?,
-        }
-        let (began, reply) = (std::mem::replace(now, handle.now()), &results.out[start..]);
-        if !is_part {
-            observer.ran(
-                handle,
-                (spec, request.argv, request.database),
-                reply,
-                Some(now.mono_ns - began.mono_ns),
-            );
-        } else if let Some(waiter) = waiter.filter(|_| !must_wait(spec, reply, request.version)) {
-            handle.enter(*shard).withdraw(waiter);
-        }
+        self.note_reply(handle, start);
         Ok(Status::Answered)
     }
 
@@ -390,50 +385,6 @@ impl Execution {
         );
         core.prefetch(&keys);
     }
-}
-
-/// After `false`, [`ShardHandle::woken`] completes when it is worth asking again.
-fn has_offer_ended(shard: &ShardGuard<'_>, waiter: u64) -> bool {
-    let stands = shard.core.blocked.has_offer(waiter);
-    if stands {
-        shard.await_news();
-    }
-    !stands
-}
-
-/// Enters the shard of a request, if the node admits it. `EXEC`, scripts and messages get [`Refusal::NotAlone`].
-#[inline]
-fn enter<'a>(
-    handle: &'a ShardHandle,
-    now: Now,
-    shard: ShardId,
-    request: Request<'_>,
-    writes: bool,
-) -> Result<ShardGuard<'a>, Refusal> {
-    refusal_of_node(handle, now, shard, request.slot, writes)?;
-    if request.spec.id == CommandId::Exec || is_script(request.spec) || is_publish(request.spec) {
-        return Err(Refusal::NotAlone);
-    }
-    handle.enter_for(shard, Some(request.slot))
-}
-
-/// Tries once to execute a request. A write has a stamp.
-#[inline]
-fn attempt(
-    shard: &mut ShardGuard<'_>,
-    now: Now,
-    request: Request<'_>,
-    terms: Terms<'_>,
-    results: &mut Results,
-) -> Result<(), Refusal> {
-    let (start, mut own_wait) = (results.out.len(), CommitWait::None);
-    command::execute(shard, now, Scope::Slot, request, terms, &mut results.out, |wait| own_wait = wait)?;
-    results.wait_for(own_wait);
-    // Beyond the limit, the shard cuts a reply off.
-    if results.out.len() > shard.handle.settings().output_bytes_max {
-        cut_off_reply(&mut results.out, start);
-    }
-    Ok(())
 }
 
 /// Replaces a reply that is beyond the output limit.

@@ -1,4 +1,4 @@
-//! Translates between today's calls and those of peer protocols 4 and 5, which a cluster uses until its last node is upgraded.
+//! Translates between today's calls and those of peer protocols 4 to 8, which a cluster uses until its last node is upgraded.
 //!
 //! | call | meaning | response |
 //! |---|---|---|
@@ -8,7 +8,13 @@
 //! | `OldPop` | a blocking command that is executed and waits at its primary | `One` |
 //! | `Await` of any blocking command | waits until a key is ready, and keeps no place | `One` |
 //!
-//! These protocols carry refusals as text, and no reports.
+//! Those are of protocols 4 and 5, which carry refusals as text, and no reports. The following last until protocol 8.
+//!
+//! | call | meaning | response |
+//! |---|---|---|
+//! | `OldAwaitOffer` | queues a waiter, and waits for its offer | `One` |
+//! | `Node` with a `PUBLISH` | one message | `One`, with its reply |
+//! | `OldPublish` | the messages of transactions and scripts | `One` |
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -16,11 +22,13 @@ use std::future::{poll_fn, ready};
 use std::rc::Rc;
 use std::task::Poll;
 
+use carousel_node::clients::pubsub::PublicationId;
 use carousel_protocol::command_table::CommandId;
-use carousel_protocol::resp::Version;
+use carousel_protocol::resp::{Version, parse_reply};
 use carousel_protocol::{Database, SlotId};
 use carousel_relay::report::Wanted;
 use carousel_relay::{Options, Requests, Status, encode, next_result, put_result};
+use carousel_runtime::current;
 use carousel_runtime::random::random_bytes;
 use carousel_shard::Request;
 use carousel_shard::command::{Caller, OwnedCommand};
@@ -28,19 +36,23 @@ use carousel_shard::distributed::{Answer, Blob, Check, Delivery, Undelivered, re
 use carousel_shard::merge::elements;
 use carousel_shard::receipts::{Stamp, Ticket};
 use carousel_shard::slot_list::Found;
-use futures::FutureExt as _;
-use futures::future::LocalBoxFuture;
+use futures::channel::{mpsc, oneshot};
+use futures::future::{Either, LocalBoxFuture, RemoteHandle, select};
+use futures::{FutureExt as _, StreamExt as _};
 use serde::{Deserialize, Serialize};
 
-use super::Lost;
 use super::link::Link;
 use super::message::{Call, Command, RelayedBatch, Response, Stepped};
 use super::receive::{Inbound, OpenBatches};
 use super::serve::{Origin, execute_steps, one_reply, unconfirmed};
-use crate::blocking::offers::{await_offer, execute_blocking};
+use super::{Lost, Router};
+use crate::blocking::coordination::execute_blocking;
+use crate::blocking::offers::Waiters;
+use crate::blocking::shard::Wakeup;
 use crate::execute::observe::{Observer, seen};
 use crate::execute::{error_reply, reply_of, script};
-use crate::plan::is_script;
+use crate::plan::{is_publish, is_script};
+use crate::pubsub::collected::message_of;
 use crate::transaction::exec::aborted_because;
 use crate::worker::ShardHandle;
 
@@ -62,6 +74,13 @@ pub(crate) struct Run {
     version: Version,
 }
 
+/// The messages of one request.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Messages {
+    id: Option<PublicationId>,
+    commands: Vec<OwnedCommand>,
+}
+
 /// Makes a call to a node that may be old. One that needs no translation is sent at once.
 pub(crate) fn call(
     handle: Rc<ShardHandle>,
@@ -72,7 +91,7 @@ pub(crate) fn call(
         Call::Batch(relayed) => return send_batch(handle, link, relayed).map(Ok).boxed_local(),
         Call::Withdraw(_) => return ready(Ok(Response::One(Ok(Answer::Done)))).boxed_local(),
         Call::Steps { steps, wait_ns } => Call::OldSteps { steps, wait_ns },
-        Call::AwaitOffer { command, .. } => {
+        Call::OldAwaitOffer { command, .. } => {
             Call::Await { command: Command(command, Version::Resp2), timeout_ms: None }
         }
         call => call,
@@ -261,8 +280,65 @@ pub(crate) async fn serve(handle: &Rc<ShardHandle>, call: Call, stamp: Stamp, or
             handle.enter_own().withdraw(waiter);
             Response::One(ready)
         }
+        Call::OldAwaitOffer { waiter, command } => {
+            Response::One(await_offer(handle, waiter, command, origin).await)
+        }
+        Call::OldPublish(all) => {
+            for Messages { id, commands } in all {
+                handle.node.deliver(id, commands.iter().filter(|one| is_publish(one.spec)).map(message_of));
+            }
+            Response::One(Ok(Answer::Done))
+        }
         _ => Response::One(Ok(Answer::Done)),
     }
+}
+
+async fn await_offer(handle: &ShardHandle, waiter: u64, command: OwnedCommand, origin: Origin) -> Delivery {
+    let (wakeup, mut wakeups) = mpsc::unbounded();
+    let waiters = Waiters { node: origin.sender, is_fenced: origin.is_fenced, wakeup };
+    waiters.admit(handle, waiter, command);
+    if let Either::Left((Some(wakeup), _)) = select(wakeups.next(), origin.cancelled).await {
+        return wakeup.into_delivery();
+    }
+    handle.enter_own().withdraw_all(&waiters.wakeup);
+    Ok(Answer::Done)
+}
+
+/// Dropping it ends the call.
+pub(crate) type OfferCall = RemoteHandle<()>;
+
+/// Queues a waiter at a node that may be old, and passes its offer on.
+pub(crate) fn call_for_offer(
+    router: &Rc<Router>,
+    slot: SlotId,
+    (waiter, command): (u64, OwnedCommand),
+    client: mpsc::UnboundedSender<Wakeup>,
+) -> OfferCall {
+    let router = router.clone();
+    let (call, handle) = async move {
+        let delivery = router.call_primary(slot, Call::OldAwaitOffer { waiter, command }).await;
+        Wakeup::of_delivery(waiter, delivery).send(&client);
+    }
+    .remote_handle();
+    current::spawn(call);
+    handle
+}
+
+/// Sends the messages of one request to nodes that may be old, and adds their subscribers to `count`.
+pub(crate) fn send_messages(
+    router: &Router,
+    (id, commands): (Option<PublicationId>, &[OwnedCommand]),
+    count: usize,
+    done: oneshot::Sender<usize>,
+) {
+    let replies = router.call_others(&|| match commands {
+        [command] if id.is_none() => Call::Node(Command(command.clone(), Version::Resp2)),
+        _ => Call::OldPublish(vec![Messages { id, commands: commands.into() }]),
+    });
+    current::spawn(replies.map(move |replies| {
+        let counts = replies.iter().filter_map(|reply| parse_reply(reply).ok()??.0.as_integer());
+        let _ = done.send(count + counts.sum::<i64>() as usize);
+    }));
 }
 
 async fn execute_batch(handle: &Rc<ShardHandle>, requests: Blob, stamp: Stamp) -> Blob {

@@ -9,11 +9,14 @@
 //! | 0..4 | length of the body, `u32` little endian |
 //! | 4..12 | number of the call, `u64` little endian |
 //! | 12.. | body: a [`Call`] or a [`Response`] in postcard |
+//!
+//! A call with the number 0 has no response. In the other direction, that number stands for an [`Offer`].
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
-use std::future::{Future, poll_fn};
+use std::future::{Future, poll_fn, ready};
 use std::rc::Rc;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Poll, Waker};
 use std::time::Duration;
@@ -21,18 +24,23 @@ use std::time::Duration;
 use carousel_node::limits::PEER_READ_BYTES;
 use carousel_peer::hello::{LinkKind, ShardLinkHello};
 use carousel_relay::report::Report;
-use carousel_relay::{CallId, CopiedResults, Target};
+use carousel_relay::{CallId, CopiedResults, NO_ANSWER, Target};
 use carousel_runtime::{LocalNotify, Reader, Writer, current, when_woken};
+use carousel_shard::Refusal;
+use carousel_shard::command::OwnedCommand;
 use carousel_tls::Socket;
-use futures::FutureExt as _;
+use futures::channel::mpsc::{self, UnboundedSender};
 use futures::channel::oneshot;
+use futures::{FutureExt as _, StreamExt as _};
 use hashbrown::HashMap;
 use serde::Serialize;
 
-use super::message::{BorrowedResults, Call, RelayedBatch, Response};
+use super::message::{BorrowedResults, Call, Offer, RelayedBatch, Response};
 use super::receive::{Inbound, OpenBatches};
 use super::serve::{self, Origin};
 use super::{Lost, Router};
+use crate::blocking::offers::Waiters;
+use crate::blocking::shard::Wakeup;
 use crate::worker::peer::{Protection, connect, is_from_member, notice_silence, supervise};
 use crate::worker::{ShardHandle, either};
 
@@ -213,6 +221,8 @@ enum Caller {
 pub(crate) struct Link {
     out: Outgoing,
     calls: RefCell<HashMap<u64, Caller>>,
+    /// The blocked clients that may get an offer.
+    waiters: RefCell<BTreeMap<u64, UnboundedSender<Wakeup>>>,
     last_number: Cell<u64>,
     /// The calls up to this one may have reached the other node.
     written_number: Cell<u64>,
@@ -252,6 +262,9 @@ impl Link {
             if let Caller::Relay(inbox, call, reports) = caller {
                 inbox.put((call, reports, Err(self.lost(number))));
             }
+        }
+        for (waiter, client) in self.waiters.take() {
+            Wakeup::refused(waiter, Refusal::Unavailable(NO_ANSWER.into())).send(&client);
         }
         self.out.bytes.take();
         self.closed.set();
@@ -294,6 +307,25 @@ impl Link {
         self.open(&Call::Batch(batch), Caller::Relay(inbox.clone(), id, reports));
     }
 
+    /// Passes a waiter's next offer to `client`, or a refusal when the link ends. With a `command`, it first queues the waiter.
+    pub(crate) fn await_offer(
+        &self,
+        waiter: u64,
+        client: UnboundedSender<Wakeup>,
+        command: Option<OwnedCommand>,
+    ) {
+        self.waiters.borrow_mut().insert(waiter, client);
+        command.into_iter().for_each(|command| self.out.send(0, &Call::Queue(waiter, command)));
+    }
+
+    /// Forgets a waiter. If it `may_be_queued`, it leaves its queues.
+    pub(crate) fn withdraw(&self, waiter: u64, may_be_queued: bool) {
+        self.waiters.borrow_mut().remove(&waiter);
+        if may_be_queued && !self.is_closed() {
+            self.out.send(0, &Call::Withdraw(waiter));
+        }
+    }
+
     /// Passes a response on. `None` if it does not decode.
     fn respond(&self, number: u64, body: &[u8]) -> Option<()> {
         let caller = self.calls.borrow_mut().remove(&number);
@@ -302,6 +334,15 @@ impl Link {
             Some(Caller::Relay(inbox, call, reports)) => {
                 let results = BorrowedResults::decode(body).map(|(results, report)| (results.into(), report));
                 inbox.put((call, reports, results.ok_or(self.lost(number))));
+            }
+            None if number == 0 && !body.is_empty() => {
+                let Offer { waiter, delivery } = postcard::from_bytes(body).ok()?;
+                let client = self.waiters.borrow_mut().remove(&waiter);
+                match client {
+                    Some(client) => Wakeup::of_delivery(waiter, delivery).send(&client),
+                    // Its client has left, or its command was queued here after a change of the routes.
+                    None => self.withdraw(waiter, true),
+                }
             }
             None => {}
         }
@@ -377,7 +418,14 @@ pub(super) async fn accept(router: Rc<Router>, hello: ShardLinkHello, socket: So
         return;
     }
     let is_fenced = router.fence.borrow_mut().accept((hello.from, hello.from_shard));
-    let (out, inbound) = (Rc::new(Outgoing::default()), Inbound::new(handle.id, is_fenced.clone()));
+    let (out, mut inbound) = (Rc::new(Outgoing::default()), Inbound::new(handle.id, is_fenced.clone()));
+    let (wakeup, wakeups) = mpsc::unbounded();
+    let waiters = Arc::new(Waiters { node: Some(hello.from), is_fenced: is_fenced.clone(), wakeup });
+    inbound.waiters = Some(waiters.clone());
+    let offer = wakeups.for_each(|wakeup| {
+        out.push(0, &Offer { waiter: wakeup.waiter, delivery: wakeup.into_delivery() }, 0);
+        ready(())
+    });
     // Dropping one of these cancels its call.
     let awaits = Rc::new(RefCell::new(BTreeMap::new()));
     let batches = RefCell::new(OpenBatches::default());
@@ -400,6 +448,11 @@ pub(super) async fn accept(router: Rc<Router>, hello: ShardLinkHello, socket: So
         match call {
             _ if is_fenced.is_set() => {}
             Call::Cancel => drop(awaits.borrow_mut().remove(&number)),
+            Call::Queue(waiter, command) => waiters.admit(handle, waiter, command),
+            Call::Withdraw(waiter) if number == 0 => handle.enter_own().withdraw(waiter),
+            Call::Messages(thread, chunk) => {
+                out.push(number, &Response::Delivered(handle.node.receive((hello.from, thread), chunk)), 0)
+            }
             Call::Batch(_) if handle.node.ignores_relayed.load(Ordering::Relaxed) => {}
             Call::Batch(relayed) => batches.borrow_mut().serve(handle, &inbound, number, relayed),
             call => {
@@ -418,10 +471,15 @@ pub(super) async fn accept(router: Rc<Router>, hello: ShardLinkHello, socket: So
     Box::pin(supervise(handle, (hello.from, protection), stream, async |reader, writer| {
         let (read, write) =
             (when_woken(read_frames(reader, handle, take)), out.write_to(writer, handle, || ()));
-        either(either(read, either(respond, write)), when_woken(inbound.until_fenced())).await;
+        either(
+            either(read, either(either(respond, when_woken(offer)), write)),
+            when_woken(inbound.until_fenced()),
+        )
+        .await;
     }))
     .await;
     is_fenced.set();
     awaits.take();
+    handle.enter_own().withdraw_all(&waiters.wakeup);
     handle.metrics.open_batches.sub(batches.take().count() as u64);
 }

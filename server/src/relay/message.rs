@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 
 use carousel_cluster::SlotMask;
 use carousel_commands::keyspace::databases::DatabaseKeys;
+use carousel_node::clients::pubsub::Chunk;
 use carousel_node::clients::{FeedCursor, Invalidations};
 use carousel_protocol::resp::Version;
-use carousel_protocol::{NodeId, SlotId};
+use carousel_protocol::{NodeId, ShardId, SlotId};
 use carousel_relay::report::{Report, Wanted};
 use carousel_search::{Part, Task};
 use carousel_shard::command::OwnedCommand;
@@ -61,12 +62,11 @@ pub(crate) enum Call {
         steps: Vec<Step>,
         wait_ns: u64,
     },
-    /// Waits in the queues of a blocking command's keys until one is ready. The response is `One`.
-    AwaitOffer {
+    OldAwaitOffer {
         waiter: u64,
         command: OwnedCommand,
     },
-    /// That waiter will not take its offer. The response is `One`.
+    /// That waiter leaves its queues. The response is `One`, unless the call has no number.
     Withdraw(u64),
     /// Waits until so many copies have what these slots have now. The response is `Copies`.
     AwaitCopies {
@@ -82,8 +82,7 @@ pub(crate) enum Call {
     AuthoredChanges(Option<FeedCursor>),
     /// Invalidations for the client with this id. The response is `IsConnected`.
     Invalidate(u64, Invalidations),
-    /// Messages for the node's subscribers. The response is `One`.
-    Publish(Vec<crate::pubsub::ordered::Messages>),
+    OldPublish(Vec<super::legacy::Messages>),
     /// A part of a command under `server-scope cluster`. The response is `Scope`.
     Scope(Box<crate::all_nodes::scope::Question>),
     /// As `Steps`, for a client with `NOLOOP`: see [`carousel_relay::ClientMarks::author`].
@@ -92,6 +91,17 @@ pub(crate) enum Call {
         wait_ns: u64,
         author: u64,
     },
+    /// Puts a waiter into the queues of a blocking command's keys. It has no response: an [`Offer`] follows when a key is ready.
+    Queue(u64, OwnedCommand),
+    /// A part of the messages of the sender's thread with this number, or of its whole node. The response is `Delivered`.
+    Messages(Option<ShardId>, Chunk),
+}
+
+/// Tells a waiter that a key is ready, or why it has lost its place.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Offer {
+    pub(crate) waiter: u64,
+    pub(crate) delivery: Delivery,
 }
 
 /// Which copies of a slot are counted.
@@ -109,7 +119,10 @@ impl Call {
             Self::Ticketed(_, call) => call.awaits(),
             call => matches!(
                 call,
-                Self::Await { .. } | Self::AwaitOffer { .. } | Self::OldPop { .. } | Self::AwaitCopies { .. }
+                Self::Await { .. }
+                    | Self::OldAwaitOffer { .. }
+                    | Self::OldPop { .. }
+                    | Self::AwaitCopies { .. }
             ),
         }
     }
@@ -188,6 +201,8 @@ pub(crate) enum Response {
     /// Whether the node has that client.
     IsConnected(bool),
     Scope(Box<crate::all_nodes::scope::Answer>),
+    /// For each request that the chunk completes: the subscriptions that its messages have matched. `None` if the chunk is refused.
+    Delivered(Option<Vec<usize>>),
 }
 
 /// A [`Response::Results`] that does not own its bytes.

@@ -12,13 +12,13 @@
 //! | `replicas` | `WAIT`, `WAITAOF` and a connection's own W |
 //! | `relocation` | moves the keys of a database that changes its mode |
 //! | `link`, `message`, `serve` | how a call travels, and its execution |
-//! | `legacy` | the calls of peer protocols 4 and 5 |
+//! | `legacy` | the calls of peer protocols 4 to 8 |
 
 mod client;
 pub(crate) mod driver;
 mod execution;
-mod legacy;
-mod link;
+pub(crate) mod legacy;
+pub(crate) mod link;
 pub(crate) mod message;
 mod receive;
 mod relocation;
@@ -37,7 +37,7 @@ use carousel_protocol::{Database, SlotId};
 use carousel_relay::{Fence, NO_ANSWER, Routes, Target, not_served};
 use carousel_runtime::current;
 use carousel_runtime::random::random_bytes;
-use carousel_shard::distributed::Undelivered;
+use carousel_shard::distributed::{Delivery, Undelivered};
 use futures::channel::{mpsc, oneshot};
 use futures::future::{Either, Shared, select};
 use futures::{FutureExt as _, StreamExt as _};
@@ -49,8 +49,8 @@ pub(crate) use self::message::Copies;
 use self::message::{Call, Response};
 pub(crate) use self::replicas::{QuorumCheck, ReplicaPolls};
 use self::serve::Origin;
-pub(crate) use self::serve::refusal_of_node;
 use crate::pubsub::ordered::Publications;
+use crate::pubsub::transport::Peers;
 use crate::transaction::merged::Waiting;
 use crate::worker::{ShardHandle, Since, ToRouter};
 
@@ -78,6 +78,7 @@ pub struct Router {
     last_number: Cell<u64>,
     pub(crate) lanes: RefCell<Waiting>,
     pub(crate) publications: Publications,
+    pub(crate) peers: Peers,
 }
 
 impl Router {
@@ -94,8 +95,12 @@ impl Router {
             next_map: RefCell::default(),
             fence: RefCell::default(),
             lanes: RefCell::default(),
-            publications: Default::default(),
+            publications: RefCell::default(),
+            peers: RefCell::default(),
         });
+        if router.handle.id.index() == 0 {
+            current::spawn(router.clone().carry_for_node());
+        }
         let this = router.clone();
         current::spawn(async move {
             let mut duties = NodeDuties::default();
@@ -169,7 +174,7 @@ impl Router {
     }
 
     /// Completes within a tick after the routes have changed.
-    fn next_map(&self) -> NextMap {
+    pub(crate) fn next_map(&self) -> NextMap {
         let new = || {
             let (sender, receiver) = oneshot::channel();
             (sender, receiver.shared())
@@ -228,6 +233,18 @@ impl Router {
         match select(pin!(self.call(target, call)), pin!(self.until_rerouted(slot, target))).await {
             Either::Left((response, _)) => response,
             Either::Right(_) => Err(Lost { is_uncertain: true }),
+        }
+    }
+
+    /// Makes a call that may be repeated, and whose response is `One`.
+    pub(crate) async fn call_primary(&self, slot: SlotId, call: Call) -> Delivery {
+        let target = self
+            .routes()
+            .target(slot)
+            .map_err(|why| Undelivered { reason: not_served(slot, why), is_uncertain: false })?;
+        match self.call_for(slot, target, call).await.map_err(|lost| lost.on(slot))? {
+            Response::One(delivery) => delivery,
+            _ => serve::unconfirmed(slot),
         }
     }
 

@@ -4,6 +4,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -22,6 +23,7 @@ use hashbrown::HashMap;
 
 use super::execution::{Completed, Execution, Halt};
 use super::message::RelayedBatch;
+use crate::blocking::offers::Waiters;
 use crate::execute::observe::Observer;
 use crate::pubsub::collected::Underway;
 use crate::worker::{Released, ShardHandle, Since};
@@ -35,6 +37,8 @@ const SPARE_OBSERVERS_MAX: usize = 256;
 pub(super) struct Inbound {
     shard: ShardId,
     pub(crate) is_fenced: DirtyFlag,
+    /// The blocked clients of another node's link.
+    pub(super) waiters: Option<Arc<Waiters>>,
     /// By origin: what the client's last batch passes on, and whether that came since the last sweep.
     clients: RefCell<HashMap<u64, (Option<Previous>, bool)>>,
 }
@@ -50,7 +54,7 @@ pub(super) type Started = Either<Results, oneshot::Receiver<Results>>;
 
 impl Inbound {
     pub(crate) fn new(shard: ShardId, is_fenced: DirtyFlag) -> Self {
-        Self { shard, is_fenced, clients: RefCell::default() }
+        Self { shard, is_fenced, waiters: None, clients: RefCell::default() }
     }
 
     /// Forgets idle clients until the link is fenced.
@@ -77,6 +81,7 @@ impl Inbound {
         let previous = self.clients.borrow_mut().get_mut(&origin).and_then(|(previous, _)| previous.take());
         let previous =
             previous.filter(|previous| batch.follows() || matches!(previous, Previous::Finished(_)));
+        let client = (observer, self.waiters.clone());
         let begin = move |previous: Option<Box<Receiver>>, is_fenced: &DirtyFlag| {
             let mut receiver = match previous {
                 Some(mut receiver) => {
@@ -86,12 +91,7 @@ impl Inbound {
                 None => Box::new(Receiver::new(None, &batch, is_fenced)),
             };
             unrecorded.into_iter().for_each(|replies| receiver.inherit(replies));
-            Execution::new(
-                (shard, receiver),
-                (Requests::decode(batch.requests.0), sources),
-                observer,
-                arrived,
-            )
+            Execution::new((shard, receiver), (Requests::decode(batch.requests.0), sources), client, arrived)
         };
         let previous = match previous {
             Some(Previous::Finished(receiver)) => Some(receiver),

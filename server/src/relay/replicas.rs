@@ -159,7 +159,7 @@ pub(super) async fn await_own_copies(
             handle.enter_own().core.peers().ask_to_sync(&marks);
         }
         // The marked records may have been deferred.
-        handle.enter_own().end_batch();
+        handle.touch();
         polls.pause().await;
     }
 }

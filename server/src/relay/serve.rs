@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use carousel_admin::control_request::{ControlRequest, SaveRequest};
-use carousel_commands::{DirtyFlag, Now, is_flush};
+use carousel_commands::{DirtyFlag, is_flush};
 use carousel_protocol::command_table::CommandId;
 use carousel_protocol::{NodeId, ShardId, SlotId};
 use carousel_relay::not_served;
@@ -16,9 +16,10 @@ use futures::channel::oneshot;
 
 use super::message::{Call, Command, Copies, Response, Stepped};
 use super::replicas::await_own_copies;
-use crate::blocking::offers::{await_offer, execute_blocking};
+use crate::blocking::coordination::execute_blocking;
+use crate::execute::attempt::{Patience, admit_relayed};
+use crate::execute::error_reply;
 use crate::execute::observe::note_flush;
-use crate::execute::{CANNOT_SAVE, error_reply};
 use crate::worker::{ShardHandle, waits_on};
 
 /// How long a request waits for its slot or key before it goes back to its client's node, which sends it again.
@@ -41,16 +42,13 @@ pub(crate) async fn execute(handle: Rc<ShardHandle>, call: Call, mut origin: Ori
         call => (None, call),
     };
     let stamp = || Stamp::new(ticket, origin.is_fenced.clone());
-    let response = match call {
+    match call {
         Call::Steps { steps, wait_ns } => Response::Steps(
             Box::pin(execute_steps(&handle, handle.id, &steps, wait_ns, origin.is_fenced, 0)).await,
         ),
         Call::AuthoredSteps { steps, wait_ns, author } => Response::Steps(
             Box::pin(execute_steps(&handle, handle.id, &steps, wait_ns, origin.is_fenced, author)).await,
         ),
-        Call::AwaitOffer { waiter, command } => {
-            Response::One(Box::pin(await_offer(&handle, waiter, command, origin)).await)
-        }
         Call::Withdraw(waiter) => {
             handle.enter_own().withdraw(waiter);
             Response::One(Ok(Answer::Done))
@@ -67,10 +65,6 @@ pub(crate) async fn execute(handle: Rc<ShardHandle>, call: Call, mut origin: Ori
             Box::pin(crate::all_nodes::tracking::serve_authored(&handle, cursor)).await
         }
         Call::Invalidate(id, invalidations) => crate::all_nodes::redirect::serve(&handle, id, &invalidations),
-        Call::Publish(messages) => {
-            crate::pubsub::ordered::deliver(&handle, &messages);
-            Response::One(Ok(Answer::Done))
-        }
         Call::Settle(inquiries) => Response::Settled(Box::pin(settle(&handle, &inquiries, None)).await),
         Call::SettleOnCopies(inquiries, copies) => {
             Response::Settled(Box::pin(settle(&handle, &inquiries, Some(copies))).await)
@@ -94,9 +88,7 @@ pub(crate) async fn execute(handle: Rc<ShardHandle>, call: Call, mut origin: Ori
             crate::all_nodes::commands::patterns(&handle).map(Blob).collect(),
         ))),
         call => Box::pin(super::legacy::serve(&handle, call, stamp(), origin)).await,
-    };
-    handle.enter_own().end_batch();
-    response
+    }
 }
 
 pub(crate) fn one_reply(reply: Vec<u8>) -> Delivery {
@@ -105,31 +97,6 @@ pub(crate) fn one_reply(reply: Vec<u8>) -> Delivery {
 
 pub(crate) fn unconfirmed(slot: SlotId) -> Delivery {
     Err(Undelivered { reason: not_served(slot, "too few of its replicas have answered"), is_uncertain: true })
-}
-
-/// What keeps the node's own clients waiting applies to a request from a proxy too.
-#[inline]
-pub(crate) fn refusal_of_node(
-    handle: &ShardHandle,
-    now: Now,
-    shard: ShardId,
-    slot: SlotId,
-    writes: bool,
-) -> Result<(), Refusal> {
-    let node = &handle.node;
-    Err(if handle.owner(slot) != shard {
-        Refusal::Unavailable("TRYAGAIN The primary has restarted with another number of shards".into())
-    } else if handle.is_node_loading() {
-        Refusal::Unavailable("LOADING The slot's primary is loading its data".into())
-    } else if node.scripts.running.is_busy() {
-        Refusal::Unavailable(node.scripts.running.busy_error().into())
-    } else if writes && node.pause.kind(now.unix_ms).is_some() {
-        Refusal::Park("TRYAGAIN The slot's primary has paused writes".into())
-    } else if writes && node.cannot_save() {
-        Refusal::NoStorage(CANNOT_SAVE.into())
-    } else {
-        return Ok(());
-    })
 }
 
 /// `author` is the client whose writes these are, or 0.
@@ -149,37 +116,40 @@ pub(super) async fn execute_steps(
         .iter()
         .map(|_| (Stepped { delivery: Ok(Answer::Done), aborts_exec: false, spent_ns: 0 }, Vec::new()))
         .collect();
-    let mut open: Vec<_> = (0..steps.len()).collect();
-    while !open.is_empty() {
-        for (count, index) in std::mem::take(&mut open).into_iter().enumerate() {
-            if count % STEPS_AT_ONCE == STEPS_AT_ONCE - 1 {
-                current::yield_now().await;
-            }
-            let (now, step) = (handle.now(), &steps[index]);
-            let executed = refusal_of_node(handle, now, shard, step.slot, step.action.begins_write())
-                .and_then(|()| {
-                    let mut shard = handle.enter_for(shard, None)?;
-                    let (core, log) = shard.core_and_log();
-                    let executed = core.on_behalf_of(author, |core| {
-                        core.transactions().execute_step(now, step, &mut context, &|bytes| log.reserve(bytes))
-                    });
-                    shard.end_batch();
-                    executed.inspect_err(|_| shard.await_news())
+    // Returns whether the step must wait.
+    let mut attempt = |&index: &usize| {
+        let (now, step, (stepped, waits)) = (handle.now(), &steps[index], &mut results[index]);
+        let executed =
+            admit_relayed(handle, now, (shard, step.slot), step.action.begins_write()).and_then(|()| {
+                let mut shard = handle.enter_for(shard, None)?;
+                let (core, log) = shard.core_and_log();
+                let executed = core.on_behalf_of(author, |core| {
+                    core.transactions().execute_step(now, step, &mut context, &|bytes| log.reserve(bytes))
                 });
-            let (stepped, waits) = &mut results[index];
-            stepped.spent_ns = clock::now_ns() - now.mono_ns;
-            match executed {
-                Ok((answer, own)) => (stepped.delivery, *waits) = (Ok(answer), waits_on(shard, own)),
-                Err(refusal) if refusal.waits() && now.mono_ns < until_ns => open.push(index),
-                Err(refusal) => {
-                    (stepped.aborts_exec, stepped.delivery) = (refusal.aborts_exec(), refusal.into_delivery())
-                }
-            }
+                executed.inspect_err(|_| shard.await_news())
+            });
+        let must_wait = executed.as_ref().is_err_and(Refusal::waits);
+        stepped.spent_ns = clock::now_ns() - now.mono_ns;
+        stepped.aborts_exec = executed.as_ref().is_err_and(Refusal::aborts_exec);
+        match executed {
+            Ok((answer, own)) => (stepped.delivery, *waits) = (Ok(answer), waits_on(shard, own)),
+            Err(refusal) => stepped.delivery = refusal.into_delivery(),
         }
-        if !open.is_empty() {
-            handle.woken().await;
+        must_wait
+    };
+    let mut open = Vec::new();
+    for index in 0..steps.len() {
+        if index % STEPS_AT_ONCE == STEPS_AT_ONCE - 1 {
+            current::yield_now().await;
         }
+        open.extend(Some(index).filter(&mut attempt));
     }
+    let attempt_open = || {
+        open.retain(&mut attempt);
+        if open.is_empty() { Ok(()) } else { Err(Refusal::Locked) }
+    };
+    // A step that is still open keeps its last refusal.
+    let _ = Patience::Until(until_ns).retry(handle, attempt_open).await;
     let mut since = None;
     for ((stepped, waits), step) in results.iter_mut().zip(steps) {
         if handle.released_since(waits, &mut since).await.is_err() {
@@ -207,7 +177,7 @@ async fn list(
         },
         other => Response::Listed { found, missed, reason: other.unwrap_or_default().1.into() },
     };
-    if let Err(refusal) = refusal_of_node(handle, now, handle.id, handle.first_slot(), is_flush(command.spec))
+    if let Err(refusal) = admit_relayed(handle, now, (handle.id, handle.first_slot()), is_flush(command.spec))
     {
         return refused(None, slots, Some(refusal));
     }
@@ -217,7 +187,6 @@ async fn list(
         let listed =
             core.execute_on_list(now, (&command, version), (&slots, &stamp), &|bytes| log.reserve(bytes));
         note_flush(handle, command.spec);
-        shard.end_batch();
         listed
     };
     if command.spec.id == CommandId::FlushAll && handle.node.settings().relies_on_saves() {

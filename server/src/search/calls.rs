@@ -18,9 +18,10 @@ use futures::future::{LocalBoxFuture, join_all};
 
 use super::indexing::SearchHost;
 use super::{Asked, Primaries, Reader, Source, deadline_ns, execute_task, is_query, writer};
+use crate::execute::attempt::admit_relayed;
 use crate::execute::reply_of;
 use crate::relay::message::{Call, Response, Search};
-use crate::relay::serve::{WAIT_NS_MAX, refusal_of_node};
+use crate::relay::serve::WAIT_NS_MAX;
 use crate::relay::{Router, given_up};
 use crate::worker::{ShardHandle, waits_on};
 
@@ -189,7 +190,7 @@ impl Primaries for Router {
 pub(crate) async fn serve(handle: &Rc<ShardHandle>, search: Search) -> Response {
     let Search { command, fingerprint, slots, task, timeout_ns } = search;
     let (now, catalog) = (handle.now(), handle.node.search.catalog.load());
-    let admitted = refusal_of_node(handle, now, handle.id, handle.first_slot(), false);
+    let admitted = admit_relayed(handle, now, (handle.id, handle.first_slot()), false);
     if let Err(refusal) =
         admitted.and_then(|()| handle.enter_own().core.admit_database(command.database, false))
     {

@@ -155,7 +155,6 @@ impl Host for SearchHost<'_> {
         let (served, refusal) =
             self.handle.enter_own().core.admit_search(now, slots, &mut self.waits.borrow_mut());
         self.refusal.replace_with(|earlier| refusal.or(earlier.take()));
-        self.handle.enter_own().end_batch();
         served
     }
 
@@ -287,7 +286,6 @@ pub(crate) async fn index_loop(handle: Rc<ShardHandle>) {
             drop(turn);
             let before = handle.indexing.progress.get().0;
             hurries = handle.publish_index_usage();
-            handle.enter_own().end_batch();
             // Keys may have changed meanwhile, and their writers may be waiting.
             if !has_more && before == handle.indexing.progress.get().0 {
                 break;

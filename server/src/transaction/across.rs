@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use carousel_cluster::config::Feature;
 use carousel_commands::{KeyPlace, Now, awaited_keys, batch_reply_in, is_stream_read, reply_nothing};
+use carousel_node::clients::pubsub::Forward;
 use carousel_protocol::SlotId;
 use carousel_protocol::command_table::CommandId;
 use carousel_protocol::resp::{ReplyWriter, Version};
@@ -30,6 +31,7 @@ use crate::execute::databases::admit_several;
 use crate::execute::observe::{Observer, seen};
 use crate::execute::{error_reply, reply_of};
 use crate::plan::is_script;
+use crate::pubsub::collected::message_of;
 use crate::relay::Router;
 use crate::relay::driver::Relay;
 use crate::relay::message::{Call, Response, Stepped};
@@ -347,7 +349,7 @@ impl Router {
                     _ => unreachable!("a coordinator replies before it is done"),
                 }
             };
-            // With an unsharded database, no later request may overtake the messages. Each link keeps their order.
+            // With an unsharded database, no later request may overtake the messages. Each outbox keeps their order.
             let is_ordered =
                 task.coordinator.commands().iter().any(|command| command.database.home().is_some());
             let mut last_message = None;
@@ -355,7 +357,7 @@ impl Router {
                 if is_ordered {
                     last_message = Some(this.publish(message, None));
                 } else {
-                    crate::all_nodes::commands::publish_without_waiting(handle, message);
+                    handle.node.publish(message_of(message), Forward::ToAll);
                 }
             }
             count_copies(handle, task.coordinator.commands(), task.coordinator.carried_bytes());

@@ -97,7 +97,7 @@ impl Connection {
             Err(text) => return self.fail(text),
         };
         self.session.client.set_watch(&dirty);
-        if self.view.is_loading && !self.session.relays() {
+        if self.handle.is_node_loading() && !self.session.relays() {
             // The loaded shards will replace these, and the node may turn out not to serve the keys. So EXEC must fail.
             dirty.set();
             return self.reply(|out| out.ok());
@@ -159,7 +159,6 @@ impl Connection {
 
     fn watch_key(&self, shard: &mut ShardGuard<'_>, now: Now, key: &KeyPlace) {
         shard.core.watch(now, std::slice::from_ref(key), self.multi.dirty_flag());
-        shard.end_batch();
     }
 
     /// Watches keys whose shards are busy or on other nodes.

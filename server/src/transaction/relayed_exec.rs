@@ -6,6 +6,7 @@
 //! In an unsharded database, messages travel with the transaction, and its primary sends them after the commit.
 
 use std::future::{Future, ready};
+use std::rc::Rc;
 
 use carousel_commands::data::exec::database_of;
 use carousel_commands::{Now, is_flush};
@@ -308,7 +309,7 @@ impl Connection {
 
 /// Sends the remaining messages now, and puts all replies in order. `reply` is that of the transaction, and stays if that has not run.
 fn complete(
-    (handle, router, observer): (&ShardHandle, &Router, &Observer),
+    (handle, router, observer): (&ShardHandle, &Rc<Router>, &Observer),
     parts: Vec<Part>,
     reply: Vec<u8>,
 ) -> impl Future<Output = Vec<u8>> + use<> {

@@ -133,6 +133,5 @@ pub(super) async fn grant_loop(handle: Rc<ShardHandle>) {
         }
         handle.bulk.uncharged_ns.set(uncharged_ns - granted_ns);
         handle.charge(Job::Receiving, Demand::RECEIVING, granted_ns);
-        handle.enter_own().end_batch();
     }
 }

@@ -384,7 +384,6 @@ async fn step(
     let walked_bytes =
         (chunks.iter().map(Vec::len).sum::<usize>() + unfetched_bytes()).saturating_sub(before_walk);
     progress.walked_bytes += walked_bytes as u64;
-    handle.enter_own().end_batch();
     if waits_for_log || has_more && walked_bytes == 0 {
         // The next slot is being loaded, or another thread has borrowed it.
         current::sleep(POLL_INTERVAL).await;

@@ -23,12 +23,23 @@ use super::journal::Journal;
 use super::states::{Phase, Posted, ShardState};
 use super::{Message, ShardHandle};
 
-/// A shard whose mutex this thread holds. Once the guard is dropped, other threads may change the shard.
+/// A shard whose mutex this thread holds. Once the guard is dropped, other threads may change the shard. If the guard has left something
+/// to send or log, this thread soon ends the shard's iteration.
 pub(crate) struct ShardGuard<'a> {
     pub(crate) id: ShardId,
     /// The thread that has entered, which need not be the shard's own.
     pub(crate) handle: &'a ShardHandle,
     state: RefMut<'a, ShardState>,
+    is_changed: bool,
+}
+
+impl Drop for ShardGuard<'_> {
+    #[inline]
+    fn drop(&mut self) {
+        if self.is_changed {
+            self.schedule_output();
+        }
+    }
 }
 
 impl Deref for ShardGuard<'_> {
@@ -43,11 +54,19 @@ impl Deref for ShardGuard<'_> {
 impl DerefMut for ShardGuard<'_> {
     #[inline]
     fn deref_mut(&mut self) -> &mut ShardState {
+        self.is_changed = true;
         &mut self.state
     }
 }
 
 impl<'a> ShardGuard<'a> {
+    #[inline(never)]
+    fn schedule_output(&self) {
+        if !self.handle.will_end(self.id) && self.core.has_output() {
+            self.handle.schedule_end(self.id);
+        }
+    }
+
     /// Whether it is the shard of the thread that has entered it.
     #[inline]
     pub(crate) fn is_own(&self) -> bool {
@@ -68,21 +87,13 @@ impl<'a> ShardGuard<'a> {
     /// The state machine, and the log in which its writes reserve space.
     #[inline]
     pub(crate) fn core_and_log(&mut self) -> (&mut Shard, LogSpace<'_>) {
-        let ShardState { core, log, .. } = &mut *self.state;
+        let ShardState { core, log, .. } = &mut **self;
         (core, LogSpace(RefCell::new(log)))
     }
 
     #[inline]
     pub(crate) fn log_space(&mut self) -> LogSpace<'_> {
         self.core_and_log().1
-    }
-
-    /// Call this after changing the shard. If it has something to send or log, this thread ends its iteration soon.
-    #[inline]
-    pub(crate) fn end_batch(&self) {
-        if self.core.has_output() {
-            self.handle.schedule_end(self.id);
-        }
     }
 
     /// Makes [`ShardHandle::woken`] complete when the shard has news. None can be missed, because the mutex is held.
@@ -168,14 +179,14 @@ impl ShardHandle {
     #[inline]
     #[track_caller]
     pub(crate) fn enter_own(&self) -> ShardGuard<'_> {
-        ShardGuard { id: self.id, handle: self, state: self.states.lock(self.id) }
+        ShardGuard { id: self.id, handle: self, state: self.states.lock(self.id), is_changed: false }
     }
 
     /// Enters any shard. The thread blocks while another one holds it, so a request that has not begun uses [`Self::try_enter`].
     #[inline]
     #[track_caller]
     pub(crate) fn enter(&self, id: ShardId) -> ShardGuard<'_> {
-        let mut shard = ShardGuard { id, handle: self, state: self.states.lock(id) };
+        let mut shard = ShardGuard { id, handle: self, state: self.states.lock(id), is_changed: false };
         if shard.core.rules.version < self.settings().version {
             shard.apply_settings();
         }
@@ -272,8 +283,7 @@ impl ShardHandle {
     /// Runs `work` on a shard's state: on this thread if the state is free, or else later on the shard's own.
     pub(crate) fn visit(self: &Rc<Self>, shard: ShardId, work: impl FnOnce(&mut Shard) + Send + 'static) {
         if let Some(mut shard) = self.try_enter(shard) {
-            work(&mut shard.core);
-            return shard.end_batch();
+            return work(&mut shard.core);
         }
         self.post(shard, |handle| work(&mut handle.enter_own().core));
     }

@@ -265,9 +265,8 @@ impl ShardGuard<'_> {
             self.posted().news.raise_except(Some(self.handle.id));
             self.serve_blocked();
         }
-        self.end_batch();
         if has_news && self.core.blocked.has_served() {
-            self.leave_and_wake_served();
+            self.wake_served();
         }
     }
 }

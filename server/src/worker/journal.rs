@@ -280,13 +280,13 @@ impl<S: Storage> Journal<S> {
         Ok(true)
     }
 
-    /// A promise may add nothing to a log that is already synced. It must not wait then, because no sync would follow.
     /// Whether an iteration without records would be durable at once.
     #[inline]
     pub(super) fn is_settled(&self) -> bool {
         self.failed.is_none() && self.backlog.is_empty() && self.waiting.is_empty()
     }
 
+    /// A promise may add nothing to a log that is already synced. It must not wait then, because no sync would follow.
     fn is_to_be_synced(&self, records: &[Bytes], promise: bool) -> bool {
         let progress = self.log.progress();
         let is_next = || progress.policy() == SyncPolicy::Always || progress.is_behind();

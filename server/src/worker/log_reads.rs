@@ -57,7 +57,6 @@ pub(crate) async fn read(handle: Rc<ShardHandle>, asked: LogRead) {
         None => {}
     }
     handle.node.review_heap();
-    shard.end_batch();
 }
 
 async fn read_once(handle: &ShardHandle, read: SlotRead) -> io::Result<SlotRecords> {

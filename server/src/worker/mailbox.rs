@@ -54,8 +54,6 @@ pub(crate) async fn run(handle: Rc<ShardHandle>, mut mailbox: Mailbox<Message>, 
                 Message::Flush => handle.take_over_work(),
             }
         }
-
-        handle.enter_own().end_batch();
     }
 }
 

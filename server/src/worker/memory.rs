@@ -95,7 +95,6 @@ impl ShardHandle {
             // The request will wait for a busy shard, and check again.
             if let Some(mut shard) = self.try_enter(self.owner(slot)) {
                 let made = shard.make_room(now, &[slot]);
-                shard.end_batch();
                 made.or_else(|refusal| if refusal.waits() { Ok(()) } else { Err(refusal) })?;
             }
         }
@@ -121,9 +120,7 @@ impl ShardHandle {
         if !shard.may_remove(now) || !self.node.expires_actively.load(Ordering::Relaxed) {
             return false;
         }
-        let has_more = self.watch_time(event::EXPIRE_CYCLE, || shard.core.expire(now, keys));
-        shard.end_batch();
-        has_more
+        self.watch_time(event::EXPIRE_CYCLE, || shard.core.expire(now, keys))
     }
 
     pub(super) fn tick_expiry(&self) {

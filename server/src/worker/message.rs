@@ -56,5 +56,5 @@ pub(crate) struct Publication {
     /// What they wait for. That is known once their transaction has ended.
     pub(crate) waits: oneshot::Receiver<super::Waits>,
     /// Told when all nodes that answer have them.
-    pub(crate) done: oneshot::Sender<()>,
+    pub(crate) done: oneshot::Sender<usize>,
 }

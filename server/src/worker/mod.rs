@@ -332,7 +332,7 @@ impl ShardHandle {
         self.wake_tasks();
         let mut shard = self.enter_own();
         shard.serve_blocked();
-        shard.leave_and_wake_served();
+        shard.wake_served();
     }
 
     fn wake_tasks(&self) {

@@ -158,20 +158,11 @@ impl ShardHandle {
         make: impl FnOnce(Rc<Self>) -> F + Send + 'static,
     ) -> Result<T, Stopped> {
         if shard == self.id {
-            let result = make(self.clone()).await;
-            self.enter_own().end_batch();
-            return Ok(result);
+            return Ok(make(self.clone()).await);
         }
         let (done, result) = oneshot::channel();
         self.post(shard, move |handle| {
-            let (future, after) = (make(handle.clone()), handle.clone());
-            handle.start(async move {
-                let result = future.await;
-                after.enter_own().end_batch();
-                // Waking a task of another thread may have to wait for that thread, which may be waiting for the mutex.
-                after.release_mutex();
-                let _ = done.send(result);
-            });
+            handle.start(make(handle.clone()).map(|result| drop(done.send(result))));
         });
         Ok(result.await?)
     }
@@ -192,7 +183,6 @@ impl ShardHandle {
     pub(crate) fn post(self: &Rc<Self>, shard: ShardId, work: impl FnOnce(&Rc<Self>) + Send + 'static) {
         if shard == self.id {
             work(self);
-            self.enter_own().end_batch();
         } else {
             self.mailboxes[shard.index()].send(Message::Work(Box::new(work)));
         }

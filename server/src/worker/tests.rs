@@ -100,7 +100,6 @@ fn while_the_disk_is_at_one_log_for_too_long_all_shards_wait() {
         let mut shard = handle.enter_own();
         run(&mut shard.core, &format!("SET {key} value"));
         let wait = shard.core.turn.hold_of_turn();
-        shard.end_batch();
         drop(shard);
         let (waiter, (done, released)) = (handle.clone(), oneshot::channel());
         current::spawn(async move { drop(done.send(waiter.released(&[(waiter.id, wait)]).await)) });

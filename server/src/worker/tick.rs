@@ -122,7 +122,6 @@ pub(crate) async fn remove(
                 break;
             }
             let more = handle.watch_time(event, || step(&mut shard.core, now));
-            shard.end_batch();
             (more, shard.core.has_output())
         };
         // Each further iteration of the event loop costs an idle shard a system call.
@@ -186,6 +185,5 @@ pub(super) async fn tick_loop(handle: Rc<ShardHandle>) {
         if handle.has_other_members() {
             handle.enter_own().receive(None);
         }
-        handle.enter_own().end_batch();
     }
 }

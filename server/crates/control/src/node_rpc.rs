@@ -22,7 +22,7 @@ use tokio::sync::mpsc;
 
 use crate::controller::Input;
 use crate::healing::witnesses::{LogEnds, Witness};
-use crate::pubsub::{Chunk, Receiver};
+use crate::pubsub::Receiver;
 use crate::report::activity::{Activity, activity_here};
 use crate::report::usage::{Answer, Question, Usage};
 use crate::tasks::join_all;
@@ -42,7 +42,7 @@ pub enum NodeRequest {
     /// To the config leader: extend my lease.
     Renew(Renewal),
     /// Deliver these published messages to your subscribers.
-    Publish(Chunk),
+    Publish(carousel_node::clients::pubsub::Chunk),
     /// Which version of the cluster's state are your function libraries from?
     FunctionsVersion,
     /// Which is the newest peer protocol that you speak?
@@ -417,6 +417,4 @@ pub(crate) enum AskError {
     NoAnswer { node: NodeId, error: carousel_raft::PeerCallError },
     #[error("node {node} answered what this version does not understand")]
     NotUnderstood { node: NodeId },
-    #[error("node {node} refused them")]
-    MessagesRefused { node: NodeId },
 }

@@ -99,7 +99,7 @@ fn router(view: &Arc<NodeView>, control: WeakUnboundedSender<ToControl>) -> Rout
         .merge(console.route_layer(guard(access::FOR_CONSOLE)))
         .merge(top.route_layer(guard(access::FOR_TOP)))
         .fallback(async || {
-            plain(StatusCode::NOT_FOUND, "No such page. Try /, /metrics, /healthz or /readyz.")
+            plain(StatusCode::NOT_FOUND, "No such page. Try /, /metrics, /healthz, /readyz or /primary.")
         })
         .method_not_allowed_fallback(async || {
             plain(StatusCode::METHOD_NOT_ALLOWED, "This port is read-only. Use GET or HEAD.")

@@ -1,11 +1,14 @@
 //! The parts of publish and subscribe that depend on the settings and on the cluster's map.
 
 use carousel_protocol::SlotId;
+use carousel_runtime::clock;
 use carousel_settings::Settings;
 
 use super::{MapView, NodeView};
 use crate::clients::Client;
-use crate::clients::pubsub::{Forward, Message};
+use crate::clients::pubsub::{
+    Added, Chunk, Entry, Forward, Message, Outbox, PublicationId, Source, decode_batch,
+};
 use crate::limits;
 
 /// The outboxes for all other nodes share `maxmemory` divided by this.
@@ -15,11 +18,54 @@ impl NodeView {
     /// Delivers a message. Returns the number of subscriptions on this node that it matched.
     pub fn publish(&self, message: Message<'_>, forward: Forward<'_>) -> usize {
         let settings = self.settings();
-        let outboxes_bytes = match settings.maxmemory {
-            0 => usize::MAX,
-            bytes => (bytes / OUTBOXES_PART_OF_MAXMEMORY) as usize,
+        self.pubsub.publish(message, forward, subscriber_bytes_max(&settings), outboxes_bytes(&settings))
+    }
+
+    /// Delivers the messages of a request on this node only, unless it has had that `id`. Returns as [`Self::publish`].
+    pub fn deliver<'a>(
+        &self,
+        id: Option<PublicationId>,
+        messages: impl Iterator<Item = Message<'a>>,
+    ) -> usize {
+        // The lock also keeps a repeated request from being confirmed before the first one has been delivered.
+        let mut duplicates = id.map(|id| (id, self.pubsub.duplicates.lock()));
+        let is_new = duplicates.as_mut().is_none_or(|(id, known)| known.admit(*id, clock::now_ns()));
+        messages.take_while(|_| is_new).map(|message| self.publish(message, Forward::Nowhere)).sum()
+    }
+
+    /// Adds the messages of a request to an outbox. Returns false if they are dropped.
+    pub fn forward_request<'a>(
+        &self,
+        outbox: &Outbox,
+        id: Option<PublicationId>,
+        messages: impl Iterator<Item = Message<'a>> + Clone,
+    ) -> bool {
+        self.pubsub.forward_request((outbox, outboxes_bytes(&self.settings())), id, messages)
+    }
+
+    /// Takes another node's chunk, and delivers its batch if that is complete. Returns the subscriptions that each of its requests has
+    /// matched, or `None` if the chunk is refused.
+    pub fn receive(&self, source: Source, chunk: Chunk) -> Option<Vec<usize>> {
+        match self.pubsub.assemble(source, chunk) {
+            Added::Complete(batch) => {
+                Some(decode_batch(&batch).filter_map(|entry| self.take_entry(entry)).collect())
+            }
+            Added::Accepted => Some(Vec::new()),
+            Added::Refused => None,
+        }
+    }
+
+    /// Delivers an entry of another node's batch. Returns the subscriptions that it has matched, if it is a request.
+    pub fn take_entry(&self, entry: Entry<'_>) -> Option<usize> {
+        match entry {
+            Entry::Message(message) => self.publish(message, Forward::Nowhere),
+            Entry::Event(message) => self.publish(message, Forward::RemoteEvent),
+            Entry::Request(id, messages) => {
+                let message = |entry| if let Entry::Message(message) = entry { Some(message) } else { None };
+                return Some(self.deliver(id, decode_batch(messages).filter_map(message)));
+            }
         };
-        self.pubsub.publish(message, forward, subscriber_bytes_max(&settings), outboxes_bytes)
+        None
     }
 
     /// Ends the subscriptions to shard channels whose slots this node no longer serves.
@@ -34,6 +80,13 @@ impl NodeView {
     /// The most bytes that may wait for a subscriber.
     pub fn subscriber_bytes_max(&self) -> usize {
         subscriber_bytes_max(&self.settings())
+    }
+}
+
+fn outboxes_bytes(settings: &Settings) -> usize {
+    match settings.maxmemory {
+        0 => usize::MAX,
+        bytes => (bytes / OUTBOXES_PART_OF_MAXMEMORY) as usize,
     }
 }
 

@@ -44,6 +44,10 @@ pub struct Routes {
     pub has_old_peers: bool,
     /// All nodes support [`Feature::OneServer`].
     pub is_one_server: bool,
+    /// All nodes support [`Feature::OffersOnLinks`].
+    pub has_offers_on_links: bool,
+    /// All nodes support [`Feature::MessagesOnLinks`].
+    pub has_messages_on_links: bool,
     /// The unsharded and mixed databases in the order of their numbers, if all nodes support [`Feature::SeveralDatabases`].
     pub unsharded: Option<Vec<Database>>,
     /// The state that they are from, if writes leave receipts.
@@ -62,6 +66,8 @@ impl Routes {
             reads_across: true,
             has_old_peers: false,
             is_one_server: true,
+            has_offers_on_links: true,
+            has_messages_on_links: true,
             unsharded: Some(Vec::new()),
             receipts_by: None,
         }
@@ -79,6 +85,8 @@ impl Routes {
             reads_across: state.supports(Feature::ReadsAcross),
             has_old_peers: !state.supports(Feature::Relay),
             is_one_server: state.supports(Feature::OneServer),
+            has_offers_on_links: state.supports(Feature::OffersOnLinks),
+            has_messages_on_links: state.supports(Feature::MessagesOnLinks),
             unsharded: state.supports(Feature::SeveralDatabases).then(|| state.databases.not_sharded()),
             receipts_by: has_receipts.then(|| state.clone()),
             ..Self::alone(shard_count)

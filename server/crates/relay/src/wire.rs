@@ -4,7 +4,7 @@
 //! |---|---|---|---|---|
 //! | 2 | slot | | 1 | [`Status`] |
 //! | 2 | database | | 4 | length |
-//! | 1 | 1: RESP3; 2: counts as a use; 4: unsharded; 8: has options; 16: has a W; 32: has marks; 64: mixed | | | the reply, or the text of a refusal |
+//! | 1 | 1: RESP3; 2: counts as a use; 4: unsharded; 8: has options; 16: has a W; 32: has marks; 64: mixed; 128: queues | | | the reply, or the text of a refusal |
 //! | 0 or 1 | the client's own W | | | |
 //! | 0 or 4 | the home and the frontier of a mixed database | | | |
 //! | 4 | number of arguments | | | |
@@ -32,6 +32,7 @@ const HAS_OPTIONS: u8 = 8;
 const HAS_WRITE_QUORUM: u8 = 16;
 const HAS_MARKS: u8 = 32;
 const MIXED: u8 = 64;
+const QUEUES: u8 = 128;
 pub(crate) const RESULT_HEADER_BYTES: usize = 5;
 
 /// Requests of one client for one shard.
@@ -66,6 +67,9 @@ pub struct Options {
     pub user: Option<String>,
     /// The place of a blocked client in the queues of its keys.
     pub waiter: Option<u64>,
+    /// If it finds nothing, that waiter joins the queues, and gets its offer over the batch's link.
+    #[serde(skip)]
+    pub queues: bool,
     /// It is only a part or an attempt of the client's request, so it does not count in the statistics. Queued commands still do.
     pub is_part: bool,
     /// The client caches what its scripts read.
@@ -97,6 +101,7 @@ pub fn encode(out: &mut Vec<u8>, request: Request<'_>, write_quorum: Option<u8>,
         | flag(database.home().is_some(), UNSHARDED)
         | flag(database.mixed().is_some(), MIXED)
         | flag(options.is_some(), HAS_OPTIONS)
+        | flag(options.is_some_and(|options| options.queues), QUEUES)
         | flag(marks.is_some(), HAS_MARKS)
         | flag(write_quorum.is_some(), HAS_WRITE_QUORUM);
     out.extend_from_slice(&[s0, s1, d0, d1, flags]);
@@ -187,6 +192,7 @@ impl Decoded {
         if this.flags & HAS_OPTIONS != 0 {
             let mut options: Box<Options>;
             (options, *rest) = postcard::take_from_bytes(rest).ok()?;
+            options.queues = this.flags & QUEUES != 0;
             if this.flags & HAS_MARKS != 0 {
                 (options.client, *rest) = postcard::take_from_bytes(rest).ok()?;
             }
@@ -242,10 +248,17 @@ impl Requests {
         self.list[index].write_quorum
     }
 
-    /// Whether it has options.
+    /// Its options, if it has any.
     #[inline]
-    pub fn has_options(&self, index: usize) -> bool {
-        self.list[index].options.is_some()
+    pub fn options(&self, index: usize) -> Option<&Options> {
+        self.list[index].options.as_deref()
+    }
+
+    /// A copy of its options, which takes their commands and conditions with it.
+    pub fn take_transaction(&mut self, index: usize) -> Options {
+        let Some(options) = self.list[index].options.as_deref_mut() else { return Options::default() };
+        let (queued, watched) = (std::mem::take(&mut options.queued), std::mem::take(&mut options.watched));
+        Options { queued, watched, user: options.user.take(), ..*options }
     }
 
     /// Takes its options.

@@ -9,19 +9,21 @@
 //! Source: `blocked.c` of Redis 7.2.
 
 pub(crate) mod offers;
+mod queue;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use carousel_commands::{
-    Awaited, CoordinationWait, EffectSink, KeyPlace, Tables, is_move, is_stream_read, reply_still_waiting,
-    with_fixed_ids,
+    Awaited, CoordinationWait, EffectSink, KeyPlace, Tables, awaited_type, is_move, is_stream_read,
+    reply_still_waiting, with_fixed_ids,
 };
 use carousel_protocol::SlotId;
 use carousel_protocol::command_table::CommandId;
 use carousel_protocol::resp::{ReplyWriter, Version};
 
+use self::queue::Queue;
 use crate::command::OwnedCommand;
 use crate::receipts::Stamp;
 use crate::slot::Serve;
@@ -135,28 +137,30 @@ impl Moves {
 /// The clients that wait on a shard's keys.
 #[derive(Default)]
 pub struct Blocked {
-    waiters: BTreeMap<u64, Waiter>,
-    /// Where the connections wait whose command is `CO.LOCK` or `CO.WATCH`.
-    coordination_places: BTreeMap<u64, KeyPlace>,
-    /// The connections that wait for a key, each with what it waits for there.
-    queues: BTreeMap<KeyPlace, VecDeque<(u64, Wanted)>>,
+    waiters: BTreeMap<u64, Box<Entry>>,
+    queues: BTreeMap<KeyPlace, Queue>,
     /// Keys that have changed while their slot could not be used.
     postponed: Vec<KeyPlace>,
     served: Vec<Served>,
-    /// The waiters that are only told when a key is ready: see [`crate::view::Blocking::await_ready`].
-    notices: BTreeMap<u64, Option<carousel_protocol::NodeId>>,
-    /// Those of them that have been told and keep their places, each for so many more ticks.
+    /// The waiters that have been told that a key is ready, and keep their places, each for so many more ticks.
     offers: BTreeMap<u64, u8>,
-    /// The waiters that blocked although a key had an element for them: see [`Self::would_overtake`].
-    met_backlog: BTreeSet<u64>,
     /// Keys that have elements for a waiter which an offer holds up.
     held_back: BTreeSet<KeyPlace>,
-    /// The stamps of the waiters of proxy ports.
-    stamps: BTreeMap<u64, Stamp>,
     /// How many of the waiters wait on other shards too.
     on_several: usize,
     moves: Moves,
     is_serving: bool,
+}
+
+struct Entry {
+    waiter: Waiter,
+    /// Its queues, each once. `CO.LOCK` and `CO.WATCH` have one.
+    places: Vec<KeyPlace>,
+    /// Its client's node, if it is only told when a key is ready: see [`crate::view::Blocking::await_ready`].
+    notice: Option<Option<carousel_protocol::NodeId>>,
+    /// It has blocked although a key had an element for it: see [`Blocked::would_overtake`].
+    met_backlog: bool,
+    stamp: Option<Stamp>,
 }
 
 /// What a client waits for in one place.
@@ -173,8 +177,8 @@ pub(crate) enum Wanted {
 
 /// The slots that a command moves an element from and to, if it does and they are two.
 pub(crate) fn slots_of_move(request: &OwnedCommand) -> Option<(SlotId, SlotId)> {
-    match request.slots().as_slice() {
-        &[from, to] if is_move(request.spec) && from != to => Some((from, to)),
+    match is_move(request.spec).then(|| request.slots())?.as_slice() {
+        &[from, to] if from != to => Some((from, to)),
         _ => None,
     }
 }
@@ -203,48 +207,64 @@ impl Blocked {
             }
         }
         let (spec, argv) = (waiter.request.spec, waiter.request.argv());
-        let wanted = match CoordinationWait::new(spec, argv, waiter.request.database, tables) {
+        let (connection, database, mut places) = (waiter.connection, waiter.request.database, Vec::new());
+        let mut join = |place: KeyPlace, wanted| {
+            match self.queues.get_mut(&place) {
+                // The command names this key twice.
+                Some(queue) if queue.waiters().back().is_some_and(|(last, _)| *last == connection) => return,
+                Some(queue) => queue.push(connection, wanted),
+                None => {
+                    effects.change_interest(|interest| interest.await_key(place.clone()));
+                    self.queues.entry(place.clone()).or_default().push(connection, wanted);
+                }
+            }
+            places.push(place);
+        };
+        match spec.id.is_coordination().then(|| CoordinationWait::new(spec, argv, database, tables)).flatten()
+        {
             Some(wait) => {
                 let place = wait.place(tables);
                 let (executed, reign) = (slots.commit_hold_of(place.0), slots.slot(place.0).reign());
-                self.coordination_places.insert(waiter.connection, place);
-                vec![Wanted::Coordination { wait, executed, reign }]
+                join(place, Wanted::Coordination { wait, executed, reign });
             }
-            None => Awaited::of(spec, argv).into_iter().map(Wanted::Elements).collect(),
-        };
-        for (place, awaited) in self.places_of(&waiter).into_iter().zip(wanted) {
-            effects.change_interest(|interest| interest.await_key(place.clone()));
-            let queue = self.queues.entry(place).or_default();
-            if queue.iter().all(|(known, _)| *known != waiter.connection) {
-                queue.push_back((waiter.connection, awaited));
-            }
+            None if is_stream_read(spec) => offers::places_of(spec, argv, database)
+                .zip(Awaited::of(spec, argv))
+                .for_each(|(place, awaited)| join(place, Wanted::Elements(awaited))),
+            None => offers::places_of(spec, argv, database)
+                .for_each(|place| join(place, Wanted::Elements(Awaited::Value(awaited_type(spec))))),
         }
-        self.record_backlog(tables, &waiter);
         self.on_several += usize::from(waiter.whole.is_some());
         self.moves.add(&waiter.request);
-        self.waiters.insert(waiter.connection, waiter);
+        let met_backlog = self.note_backlog(tables, &waiter, &places);
+        self.waiters
+            .insert(connection, Box::new(Entry { waiter, places, notice: None, met_backlog, stamp: None }));
     }
 
-    /// How many waiters in a row, from this position of a key's queue on, wait for the same thing. Idle workers all do, and looking
-    /// at each of them would make a push cost more the more workers there are.
-    pub(crate) fn count_waiting_for(&self, awaited: &Awaited, place: &KeyPlace, from: usize) -> usize {
-        let queue = self.queues.get(place).into_iter().flat_map(|queue| queue.range(from..));
-        queue.take_while(|(_, wanted)| matches!(wanted, Wanted::Elements(own) if own == awaited)).count()
+    /// The first position after `at` in a key's queue whose client waits for something else. Idle workers all wait for the same, and
+    /// looking at each of them would make a push cost more the more workers there are.
+    pub(crate) fn end_of_run(&self, place: &KeyPlace, at: usize) -> usize {
+        self.queues[place].end_of_run(at)
     }
 
     /// Makes the command of a client that has just blocked leave a receipt when it is served.
     pub fn set_stamp(&mut self, connection: u64, stamp: Stamp) {
-        self.stamps.insert(connection, stamp);
+        self.waiters.get_mut(&connection).expect("it has just blocked").stamp = Some(stamp);
     }
 
     pub(crate) fn coordination_slot(&self, connection: u64) -> SlotId {
-        self.coordination_places[&connection].0
+        self.waiters[&connection].places[0].0
     }
 
     pub(crate) fn coordination_wait(&self, connection: u64) -> Option<(&Waiter, &Wanted)> {
-        let queue = self.queues.get(self.coordination_places.get(&connection)?)?;
-        let (_, wanted) = queue.iter().find(|(known, _)| *known == connection)?;
-        Some((self.waiters.get(&connection)?, wanted))
+        let entry =
+            self.waiters.get(&connection).filter(|entry| entry.waiter.request.spec.id.is_coordination())?;
+        let (_, wanted) = self
+            .queues
+            .get(entry.places.first()?)?
+            .waiters()
+            .iter()
+            .find(|(known, _)| *known == connection)?;
+        Some((&entry.waiter, wanted))
     }
 
     /// Removes a client whose command is to be executed now.
@@ -272,21 +292,13 @@ impl Blocked {
         connection: u64,
     ) -> Option<Waiter> {
         self.end_offer(turn, connection);
-        let waiter = self.waiters.remove(&connection)?;
+        let Entry { waiter, places, .. } = *self.waiters.remove(&connection)?;
         self.on_several -= usize::from(waiter.whole.is_some());
         self.moves.remove(&waiter.request);
-        self.notices.remove(&connection);
-        self.met_backlog.remove(&connection);
-        self.stamps.remove(&connection);
-        let places = self.places_of(&waiter);
-        self.coordination_places.remove(&connection);
         for place in places {
-            let Some(queue) = self.queues.get_mut(&place) else { continue };
-            // It is mostly the first: one entry of a stream serves a whole queue of readers.
-            if let Some(at) = queue.iter().position(|(known, _)| *known == connection) {
-                queue.remove(at);
-            }
-            if queue.is_empty() {
+            let queue = self.queues.get_mut(&place).expect("it is in that queue");
+            queue.remove(connection);
+            if queue.waiters().is_empty() {
                 self.queues.remove(&place);
                 effects.change_interest(|interest| interest.forget_key(&place));
             }
@@ -338,8 +350,10 @@ impl Blocked {
         turn: &mut Turn,
         why: impl Fn(&OwnedCommand) -> Option<Refusal>,
     ) {
-        let failed =
-            self.waiters.values().filter_map(|waiter| Some((waiter.connection, why(&waiter.request)?)));
+        let failed = self
+            .waiters
+            .iter()
+            .filter_map(|(connection, entry)| Some((*connection, why(&entry.waiter.request)?)));
         for (connection, refusal) in failed.collect::<Vec<_>>() {
             self.end_waiting(effects, turn, connection, Some(refusal));
         }
@@ -375,13 +389,6 @@ impl Blocked {
         }
     }
 
-    fn places_of(&self, Waiter { connection, request, .. }: &Waiter) -> Vec<KeyPlace> {
-        if let Some(place) = self.coordination_places.get(connection) {
-            return vec![place.clone()];
-        }
-        offers::places_of(request.spec, request.argv(), request.database).collect()
-    }
-
     /// Whether somebody waits for a key that may have something for him.
     #[inline]
     pub(crate) fn has_to_serve(&self, effects: &EffectSink) -> bool {
@@ -397,18 +404,18 @@ impl Blocked {
     }
 
     pub(crate) fn take_stamp(&mut self, connection: u64) -> Option<Stamp> {
-        self.stamps.remove(&connection)
+        self.waiters.get_mut(&connection)?.stamp.take()
     }
 
     /// Whether a waiter is only told that a key is ready.
     pub(crate) fn is_remote(&self, connection: u64) -> bool {
-        self.notices.contains_key(&connection)
+        self.waiters[&connection].notice.is_some()
     }
 
     /// The client at this position of a key's queue.
     pub(crate) fn waiter_at(&self, place: &KeyPlace, at: usize) -> Option<(&Waiter, &Wanted)> {
-        let (connection, wanted) = self.queues.get(place)?.get(at)?;
-        Some((&self.waiters[connection], wanted))
+        let (connection, wanted) = self.queues.get(place)?.waiters().get(at)?;
+        Some((&self.waiters[connection].waiter, wanted))
     }
 
     /// Whether a key may have changed for which a client waits that needs other shards too: it waits there, or is to move something

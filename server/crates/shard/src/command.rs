@@ -168,6 +168,16 @@ impl OwnedCommand {
         slots
     }
 
+    /// The slot of all its keys, if they have the same.
+    #[inline]
+    pub fn only_slot(&self) -> Option<SlotId> {
+        self.database.home().or_else(|| {
+            let argv = self.argv();
+            let mut slots = self.spec.key_indices(argv).map(|index| self.database.slot_of(argv.get(index)));
+            slots.next().filter(|first| slots.all(|slot| slot == *first))
+        })
+    }
+
     /// Executes it on a shard that owns all its keys, appending the reply.
     ///
     /// # Errors

@@ -24,11 +24,12 @@ use carousel_shard::command::{OwnedCommand, Scope};
 
 use super::Interpreter;
 use super::program::{Code, Program};
+use crate::execute::attempt::CANNOT_SAVE;
 use crate::execute::context::{Context, Keyspace, Restart};
 use crate::execute::coroutine::Suspender;
 use crate::execute::databases::{TOO_LATE_FOR_DATABASE, admit_several, crosses_databases};
 use crate::execute::session::execute_in_session;
-use crate::execute::{CANNOT_SAVE, copy, error_reply, view};
+use crate::execute::{copy, error_reply, view};
 use crate::plan::{
     Limits, Plan, Rejection, Relayed, Target, View, first_slot, is_permitted, is_publish, is_write, plan,
     reads_unnamed_keys, uses_all_slots,
@@ -92,8 +93,7 @@ impl Host<'_> {
     ) -> Vec<u8> {
         let (handle, caller, mut reply) =
             (context.handle.clone(), context.caller, Vec::with_capacity(REPLY_BYTES));
-        let (mut view, is_stored) =
-            (View { is_busy: false, ..view(&handle) }, matches!(context.keyspace, Keyspace::Stored(_)));
+        let (mut view, is_stored) = (view(&handle), matches!(context.keyspace, Keyspace::Stored(_)));
         view.may_cross_slots |= !is_stored;
         if is_stored {
             let (transaction, slots) =

@@ -31,15 +31,15 @@ impl Transaction {
             let mut shard = kept.enter();
             let (core, log) = shard.core_and_log();
             let waits = core.end_inline(self.now, (slots, is_all), |bytes| log.reserve(bytes));
-            shard.end_batch();
             return waits_on(kept.id, waits);
         }
         let served = self.serve_ready_keys();
         self.end_record();
         let State::Locked { id, shards, has_written } = self.state else { unreachable!("seen above") };
         let waits = commit(&self.handle, id, shards, has_written, self.frozen);
-        let wakeup = |(client, reply)| (client, Wakeup { reply, waits: waits.clone(), refusal: None });
-        self.handle.send_wakeups(served.into_iter().map(wakeup).collect());
+        for (client, waiter, reply) in served {
+            Wakeup { waiter, reply, waits: waits.clone(), refusal: None }.send(&client);
+        }
         waits
     }
 
@@ -69,7 +69,9 @@ fn commit(
         let wait = core.transactions().commit(id, if has_written { &shards } else { &[] }, number);
         waits.extend((wait != CommitWait::None).then_some((shard, wait)));
         copies.extend(waits_on(shard, core.locks.copies_for(&core.config, &core.slots, id)));
-        if unlocks_later { entered.end_batch() } else { unlock(&mut entered, id) }
+        if !unlocks_later {
+            unlock(&mut entered, id);
+        }
     }
     if unlocks_later {
         let logs = if keeps_locks { waits.clone() } else { Waits::new() };
@@ -84,7 +86,6 @@ fn commit(
 pub(super) fn unlock(shard: &mut ShardGuard<'_>, id: TransactionId) {
     shard.core.transactions().unlock(id);
     shard.serve_blocked();
-    shard.end_batch();
 }
 
 /// While a log is full or has failed, the transaction is in doubt.
@@ -94,7 +95,6 @@ async fn unlock_when_logged(handle: Rc<ShardHandle>, id: TransactionId, shards: 
         for &shard in shards.iter().filter(|_| !is_in_doubt) {
             let mut shard = handle.enter(shard);
             shard.core.transactions().doubt(id);
-            shard.end_batch();
         }
         is_in_doubt = true;
         handle.woken().await;

@@ -19,8 +19,9 @@ use carousel_wal::transactions::TransactionId;
 use super::commit::unlock;
 use super::{Record, State, Transaction};
 use crate::Now;
+use crate::execute::attempt::Patience;
 use crate::transaction::footprint::{Footprint, Need, SlotSet};
-use crate::worker::{KeptShard, Parked, ShardGuard, ShardHandle};
+use crate::worker::{KeptShard, ShardGuard, ShardHandle};
 
 /// How long a request lets others overtake it before it claims its slots.
 pub(crate) const OVERTAKEN_NS: u64 = 2_000_000;
@@ -154,8 +155,6 @@ impl Attempt<'_> {
             .and_then(|()| reserve(&mut shard, footprint))
             .and_then(|()| shard.core.begin_inline(self.now, slots, footprint.writes));
         let Err(refusal) = begun else { return Ok(KeptShard::new(self.handle, shard)) };
-        // It may have evicted keys.
-        shard.end_batch();
         Err(match (refusal, request) {
             (Refusal::Locked, Some(request)) => {
                 let asking = shard.core.new_transaction();
@@ -187,7 +186,6 @@ impl Attempt<'_> {
         if footprint.need.grows
             && let Err(refusal) = self.admit_growth(&mut shard, footprint)
         {
-            shard.end_batch();
             return Err(NotBegun::refused_on(&shard, refusal));
         }
         Ok(shard)
@@ -223,7 +221,6 @@ impl Attempt<'_> {
         for shard in self.handle.shards() {
             let mut shard = self.handle.enter(shard);
             shard.core.blocking().fail_moves(&BTreeSet::from([slot]), &refusal);
-            shard.end_batch();
         }
         footprint.destinations.retain(|other| *other != slot);
         footprint.slots = SlotSet::of(self.handle, footprint.all_named().filter(|other| *other != slot));
@@ -289,19 +286,7 @@ impl Claim {
         for shard in self.shards.drain(..) {
             let mut shard = handle.enter(shard);
             shard.core.transactions().withdraw_claim(self.id);
-            shard.end_batch();
         }
-    }
-}
-
-/// Bounds the wait for a slot that is being handed over or has held keys.
-#[derive(Default)]
-pub(crate) struct Parking(Option<Parked>);
-
-impl Parking {
-    /// Returns the refusal if it is final.
-    pub(crate) fn check(&mut self, handle: &ShardHandle, refusal: Refusal) -> Result<(), Refusal> {
-        if handle.may_wait(&mut self.0, &refusal) { Ok(()) } else { Err(refusal) }
     }
 }
 
@@ -362,7 +347,7 @@ impl Transaction {
         caller: Caller,
         mut footprint: Footprint,
     ) -> Result<Self, Refusal> {
-        let (mut script_lock, mut claim, mut parking) = (None, None::<Claim>, Parking::default());
+        let (mut script_lock, mut claim, mut patience) = (None, None::<Claim>, Patience::OfClient(None));
         let mut attempt = Attempt { handle, now: handle.now(), since_ns: u64::MAX };
         let begun = loop {
             if script_lock.is_none()
@@ -381,7 +366,7 @@ impl Transaction {
             if footprint.until_ns.is_some_and(|until_ns| attempt.now.mono_ns > until_ns) {
                 break Err(refusal);
             }
-            if let Err(refusal) = parking.check(handle, refusal) {
+            if let Err(refusal) = patience.check(handle, refusal) {
                 break Err(refusal);
             }
             attempt.since_ns = attempt.since_ns.min(attempt.now.mono_ns);
@@ -508,10 +493,10 @@ impl Transaction {
     }
 
     async fn extend_locks(&mut self, shard: ShardId, request: &LockRequest) -> Result<(), Refusal> {
-        let (handle, mut parking) = (self.handle.clone(), Parking::default());
+        let (handle, mut patience) = (self.handle.clone(), Patience::OfClient(None));
         let mut backoff = handle.backoff();
         loop {
-            if let Some(outcome) = self.extend_or_claim(&mut handle.enter(shard), request, &mut parking) {
+            if let Some(outcome) = self.extend_or_claim(&mut handle.enter(shard), request, &mut patience) {
                 return outcome;
             }
             if !backoff.pause() {
@@ -526,7 +511,7 @@ impl Transaction {
         &mut self,
         shard: &mut ShardGuard<'_>,
         request: &LockRequest,
-        parking: &mut Parking,
+        patience: &mut Patience,
     ) -> Option<Result<(), Refusal>> {
         let handle = &self.handle;
         let State::Locked { id, shards, .. } = &mut self.state else { unreachable!("it has taken locks") };
@@ -547,11 +532,10 @@ impl Transaction {
             Ok(true) => Some(Ok(())),
             Ok(false) => None,
             Err(refusal) if handle.has_other_members() => Some(Err(refusal)),
-            Err(refusal) => parking.check(handle, refusal).err().map(Err),
+            Err(refusal) => patience.check(handle, refusal).err().map(Err),
         };
         if let Some(outcome) = outcome {
             shard.core.transactions().withdraw_claim(*id);
-            shard.end_batch();
             return Some(outcome);
         }
         shard.await_news();

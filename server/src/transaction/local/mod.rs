@@ -28,7 +28,7 @@ use carousel_shard::{Consistency, Refusal, Request, Shard};
 use carousel_wal::transactions::TransactionId;
 
 pub(crate) use self::brief::is_brief;
-pub(crate) use self::locks::{OVERTAKEN_NS, Parking};
+pub(crate) use self::locks::OVERTAKEN_NS;
 use super::footprint::Footprint;
 use crate::execute::observe::note_flush;
 use crate::execute::{copy, each_shard, malformed, view};
@@ -326,7 +326,6 @@ impl Transaction {
     pub(crate) fn prepare_to_wait(&mut self) {
         self.take_locks();
         self.end_record();
-        self.leave_shards();
     }
 
     /// As [`Self::yield_now`], in a cluster. The changes so far stay out of the log and away from replicas, so the shard is
@@ -371,12 +370,6 @@ impl Transaction {
         if let (Some(record), State::Locked { id, has_written, .. }) = (&mut self.record, &mut self.state) {
             *has_written |= self.handle.enter(record.shard).core.transactions().record_collected(*id);
             record.aside_bytes = 0;
-        }
-    }
-
-    fn leave_shards(&self) {
-        if let State::Locked { shards, .. } = &self.state {
-            shards.iter().for_each(|shard| self.handle.enter(*shard).end_batch());
         }
     }
 }

@@ -14,7 +14,7 @@ use crate::blocking::shard::Wakeup;
 
 impl Transaction {
     /// Returns the clients that it has served, with their replies.
-    pub(super) fn serve_ready_keys(&mut self) -> Vec<(UnboundedSender<Wakeup>, Vec<u8>)> {
+    pub(super) fn serve_ready_keys(&mut self) -> Vec<(UnboundedSender<Wakeup>, u64, Vec<u8>)> {
         let (mut served, mut ready, now) = (Vec::new(), BTreeSet::new(), self.now);
         // The blocked clients' changes must not count as the caller's.
         (self.caller.client, self.has_begun, self.footprint.is_one_command) = (0, true, false);
@@ -27,7 +27,7 @@ impl Transaction {
                 while let Some((waiter, stamp)) =
                     self.act(shard, |core| core.blocking().claim_filled(now, &place))
                 {
-                    let client = self.handle.enter(shard).blocked_client(waiter.connection);
+                    let client = self.handle.enter(shard).blocked_clients.remove(&waiter.connection);
                     let command = waiter.whole.as_deref().unwrap_or(&waiter.request);
                     // Drop its other keys: they were empty, and the transaction has not locked them.
                     let is_ready = |key: &[u8]| {
@@ -42,7 +42,7 @@ impl Transaction {
                     if let Some(mut stamp) = stamp {
                         self.act(shard, |core| core.record_stamp(place.0, &mut stamp, &reply, false));
                     }
-                    served.extend(client.zip(Some(reply)));
+                    served.extend(client.map(|client| (client, waiter.connection, reply)));
                     ready.extend(self.ready.iter().cloned());
                 }
             }

@@ -87,6 +87,10 @@ pub enum Feature {
     OnlineModeChange,
     /// Records that remove a range of a sorted set without naming its members.
     RangeRemovals,
+    /// Blocking commands that join the queues if they find nothing, and offers that need no open call.
+    OffersOnLinks,
+    /// Batches of published messages on the links between shards.
+    MessagesOnLinks,
 }
 
 impl Feature {
@@ -120,7 +124,7 @@ impl Feature {
             | Self::OnlineModeChange
             | Self::ServerScope
             | Self::RelayedQuorum => 8,
-            Self::RangeRemovals => 9,
+            Self::RangeRemovals | Self::OffersOnLinks | Self::MessagesOnLinks => 9,
         }
     }
 
@@ -152,6 +156,8 @@ impl Feature {
             Self::ServerScope => "Commands under server-scope cluster",
             Self::OnlineModeChange => "Changes of mode in pieces",
             Self::RangeRemovals => "Records of ranges",
+            Self::OffersOnLinks => "Offers without a call",
+            Self::MessagesOnLinks => "Batches of messages between shards",
             Self::NoFlush => "Sessions with NOFLUSH",
             Self::OneServer => "Ordered messages and tracking options across nodes",
             Self::RelayedQuorum => "Relayed writes with CLIENT QUORUM W",

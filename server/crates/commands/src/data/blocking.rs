@@ -55,6 +55,9 @@ pub fn block_timeout_ms(spec: &CommandSpec, argv: Argv<'_>) -> Result<Option<u64
         _ => argv.len() - 1,
     };
     let text = argv.get(at);
+    if let [digit @ b'0'..=b'9'] = *text {
+        return Ok((digit > b'0').then(|| u64::from(digit - b'0') * 1000));
+    }
     // C stops reading at a NUL, and Redis finds that the text is longer.
     let read = read_c_double(text)
         .filter(|_| !text.contains(&0) && !text.is_empty() && !text[0].is_ascii_whitespace());
@@ -256,9 +259,12 @@ pub fn must_wait(spec: &CommandSpec, reply: &[u8], version: Version) -> bool {
     if spec.id.is_coordination() {
         return coordination::is_waiting_reply(spec, reply);
     }
-    let mut nothing = Vec::new();
-    reply_nothing(spec, &mut ReplyWriter::new(&mut nothing, version));
-    reply == nothing
+    reply
+        == match version {
+            Version::Resp3 => &b"_\r\n"[..],
+            Version::Resp2 if is_move(spec) => b"$-1\r\n",
+            Version::Resp2 => b"*-1\r\n",
+        }
 }
 
 /// Any of the blocking commands.

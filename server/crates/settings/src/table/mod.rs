@@ -35,7 +35,7 @@ pub const TABLE: &[SettingSpec] = &[
     fixed("unixsocketperm", "0", kinds::SOCKET_PERMISSIONS)
         .doc("Permissions of `unixsocket`. With 0, the umask decides."),
     fixed("admin-port", "0", port!(admin_port))
-        .doc("HTTP port for the web console, `/metrics`, `/healthz` and `/readyz`. 0 turns it off."),
+        .doc("HTTP port for the web console, `/metrics`, `/healthz`, `/readyz` and `/primary`. 0 turns it off."),
     fixed("admin-bind", "127.0.0.1 -::1", words!(admin_bind, check_bind)).doc(
         "Addresses on which `admin-port` listens, written as for `bind`. Beyond loopback, the console and \
          `/metrics` are served only to users with a password.",

@@ -15,8 +15,11 @@ use carousel_protocol::resp::Argv;
 use carousel_protocol::{Database, NodeId};
 use carousel_store::{Type, Value};
 
+use super::queue::Queue;
 use super::{Blocked, Served, Waiter, Wanted};
+use crate::Slots;
 use crate::command::OwnedCommand;
+use crate::slot::Serve;
 use crate::turn::Turn;
 
 /// How many ticks an offer stands. A node that answers later may find the element gone.
@@ -39,11 +42,34 @@ pub(super) fn places_of(
 }
 
 impl Blocked {
-    /// Marks a waiter as one that is only told when a key is ready.
-    pub(crate) fn add_notice(&mut self, turn: &mut Turn, waiter: &Waiter, node: Option<NodeId>) {
-        self.end_offer(turn, waiter.connection);
-        self.postponed.extend(self.places_of(waiter));
-        self.notices.insert(waiter.connection, node);
+    /// Adds a waiter that is only told when a key is ready. One that is in the queues keeps its place.
+    pub(crate) fn add_notice(
+        &mut self,
+        (slots, tables): (&Slots, &Tables),
+        (effects, turn): (&mut EffectSink, &mut Turn),
+        waiter: Waiter,
+        node: Option<NodeId>,
+    ) {
+        let connection = waiter.connection;
+        self.end_offer(turn, connection);
+        match self.waiters.remove(&connection) {
+            Some(mut entry) => {
+                entry.met_backlog &= self.note_backlog(tables, &waiter, &entry.places);
+                entry.waiter.claim = waiter.claim;
+                self.waiters.insert(connection, entry);
+            }
+            None => self.block(slots, tables, effects, waiter),
+        }
+        let entry = self.waiters.get_mut(&connection).expect("just added");
+        entry.notice = Some(node);
+        // Only a pop is sure to find nothing in a missing key of a slot that is served here.
+        let may_be_ready = |place: &&KeyPlace| {
+            !is_pop(entry.waiter.request.spec)
+                || slots.serve(place.0) != Serve::Leading
+                || tables.is_standby(place.0)
+                || contents(tables, 0, place).is_some()
+        };
+        self.postponed.extend(entry.places.iter().filter(may_be_ready).cloned());
     }
 
     /// Tells a waiter that a key is ready, once. Returns whether it stays in its queues.
@@ -52,10 +78,13 @@ impl Blocked {
             return true;
         }
         self.add_served(Served { connection, reply: Vec::new(), holds: Vec::new(), refusal: None });
-        let Waiter { request, claim, .. } = &self.waiters[&connection];
+        let Waiter { request, claim, .. } = &self.waiters[&connection].waiter;
         let stays = request.spec.flags.contains(Flags::WRITE) && (claim.0.is_there)();
         if stays {
             self.offers.insert(connection, OFFER_TICKS);
+            for place in &self.waiters[&connection].places {
+                self.queues.get_mut(place).expect("it is in that queue").offers += 1;
+            }
         } else {
             self.remove_waiter(effects, turn, connection);
         }
@@ -69,7 +98,10 @@ impl Blocked {
 
     pub(super) fn end_offer(&mut self, turn: &mut Turn, connection: u64) {
         if self.offers.remove(&connection).is_some() {
-            self.postponed.extend(self.places_of(&self.waiters[&connection]));
+            for place in &self.waiters[&connection].places {
+                self.queues.get_mut(place).expect("it is in that queue").offers -= 1;
+                self.postponed.push(place.clone());
+            }
             self.postponed.extend(std::mem::take(&mut self.held_back));
             turn.news = true;
         }
@@ -79,11 +111,11 @@ impl Blocked {
     pub(crate) fn expire_offers(&mut self, effects: &mut EffectSink, turn: &mut Turn) {
         self.offers.values_mut().for_each(|ticks| *ticks -= 1);
         while let Some((&expired, _)) = self.offers.iter().find(|(_, ticks)| **ticks == 0) {
-            let Blocked { waiters, queues, notices, .. } = &*self;
-            let queued =
-                self.places_of(&waiters[&expired]).into_iter().flat_map(|place| queues.get(&place)).flatten();
-            let stalled =
-                queued.map(|(other, _)| *other).filter(|other| notices.get(other) == notices.get(&expired));
+            let Blocked { waiters, queues, .. } = &*self;
+            let queued = waiters[&expired].places.iter().flat_map(|place| queues[place].waiters());
+            let stalled = queued
+                .map(|(other, _)| *other)
+                .filter(|other| waiters[other].notice == waiters[&expired].notice);
             for connection in stalled.chain([expired]).collect::<BTreeSet<_>>() {
                 self.make_offer(effects, turn, connection);
                 self.remove_waiter(effects, turn, connection);
@@ -104,18 +136,15 @@ impl Blocked {
         (spec, argv, database): (&'static CommandSpec, Argv<'_>, Database),
         waiter: Option<u64>,
     ) -> Vec<u64> {
-        if database.home().is_none()
+        if !self.has_offers()
+            || database.home().is_none()
             || matches!(spec.id, CommandId::LPush | CommandId::RPush | CommandId::ZAdd)
         {
             return Vec::new();
         }
         if is_pop(spec) {
-            return places_of(spec, argv, database)
-                .flat_map(|place| {
-                    let ahead = self.ahead_in(&place, awaited_type(spec), waiter);
-                    ahead.filter(|other| self.has_offer(*other)).take(self.offers.len())
-                })
-                .collect();
+            let offers_in = |place| self.offers_in(&place, awaited_type(spec), waiter);
+            return places_of(spec, argv, database).flat_map(offers_in).collect();
         }
         let is_used =
             |key: &[u8]| is_flush(spec) || spec.key_indices(argv).any(|index| argv.get(index) == key);
@@ -124,7 +153,7 @@ impl Blocked {
                 && pop.database == database
                 && pop.spec.key_indices(pop.argv()).any(|index| is_used(pop.argv().get(index)))
         };
-        self.offers.keys().copied().filter(|other| is_affected(&self.waiters[other].request)).collect()
+        self.offers.keys().copied().filter(|other| is_affected(&self.waiters[other].waiter.request)).collect()
     }
 
     /// Whether a blocking pop of an unsharded database would overtake a waiter that an offer holds up. It must then block, although its
@@ -148,32 +177,32 @@ impl Blocked {
         let Some(((found, elements), place)) = first else { return false };
         let ahead = || self.ahead_in(&place, kind, waiter);
         if is_planted(Bug::PopPastWaiters) {
-            return found == kind && elements <= ahead().filter(|other| self.has_offer(*other)).count();
+            return found == kind && elements <= self.offers_in(&place, kind, waiter).count();
         }
         found == kind
-            && (self.held_back.contains(&place) || ahead().any(|other| self.has_offer(other)))
-            && (ahead().any(|other| !self.met_backlog.contains(&other)) || !has_spare(elements, ahead()))
+            && (self.held_back.contains(&place) || self.offers_in(&place, kind, waiter).next().is_some())
+            && (ahead().any(|other| !self.waiters[&other].met_backlog) || !has_spare(elements, ahead()))
     }
 
-    /// Records whether a client that blocks, or blocks again, does so although a key has an element for it.
-    pub(super) fn record_backlog(&mut self, tables: &Tables, waiter: &Waiter) {
+    /// Returns whether a client that blocks, or blocks again, does so although one of its keys has an element for it.
+    pub(super) fn note_backlog(&mut self, tables: &Tables, waiter: &Waiter, places: &[KeyPlace]) -> bool {
         let Waiter { connection, request, .. } = waiter;
         if request.database.home().is_none() || !is_pop(request.spec) {
-            return;
+            return false;
         }
-        let mut places = self.places_of(waiter);
-        places.retain(|place| {
-            let ahead = self.ahead_in(place, awaited_type(request.spec), Some(*connection));
-            has_spare(element_count(tables, 0, place), ahead)
-        });
-        if places.is_empty() {
-            self.met_backlog.remove(connection);
-        } else if !self.waiters.contains_key(connection) {
-            self.met_backlog.insert(*connection);
+        let mut has_backlog = false;
+        for place in places {
+            let elements = element_count(tables, 0, place);
+            if elements > 0
+                && has_spare(elements, self.ahead_in(place, awaited_type(request.spec), Some(*connection)))
+            {
+                has_backlog = true;
+                if self.has_offers() {
+                    self.hold_back(place);
+                }
+            }
         }
-        if self.has_offers() {
-            self.held_back.extend(places);
-        }
+        has_backlog
     }
 
     /// Serves a key again when the next offer ends, even if that offer is for another key.
@@ -188,11 +217,22 @@ impl Blocked {
         kind: Type,
         waiter: Option<u64>,
     ) -> impl Iterator<Item = u64> + use<'a> {
-        let queue = self.queues.get(place).into_iter().flatten();
+        let queue = self.queues.get(place).into_iter().flat_map(Queue::waiters);
         queue
             .take_while(move |(other, _)| Some(*other) != waiter)
             .filter(move |(_, wanted)| matches!(wanted, Wanted::Elements(Awaited::Value(of)) if *of == kind))
             .map(|(other, _)| *other)
+    }
+
+    /// Those of them that have an offer.
+    fn offers_in<'a>(
+        &'a self,
+        place: &KeyPlace,
+        kind: Type,
+        waiter: Option<u64>,
+    ) -> impl Iterator<Item = u64> + use<'a> {
+        let offers = self.queues.get(place).map_or(0, |queue| queue.offers);
+        self.ahead_in(place, kind, waiter).filter(|other| self.has_offer(*other)).take(offers)
     }
 }
 

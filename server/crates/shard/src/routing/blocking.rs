@@ -17,6 +17,9 @@ use crate::slot::{Lead, Serve};
 use crate::view::{Blocking, Upkeep};
 use crate::{LogReservation, Refusal, Shard};
 
+/// A reply's buffer starts with room for a short element.
+const REPLY_BYTES: usize = 320;
+
 /// What is to be done for those who wait for a key that has changed.
 enum Next {
     /// Nothing: nobody waits for what it has.
@@ -116,8 +119,12 @@ impl Blocking<'_> {
     /// has found nothing, it keeps its place. `node` is its client's, or `None` for this one.
     pub fn await_ready(&mut self, waiter: Waiter, node: Option<NodeId>) {
         let shard = &mut *self.0;
-        shard.blocked.add_notice(&mut shard.turn, &waiter, node);
-        shard.blocked.block(&shard.slots, &shard.tables, &mut shard.effects, waiter);
+        shard.blocked.add_notice(
+            (&shard.slots, &shard.tables),
+            (&mut shard.effects, &mut shard.turn),
+            waiter,
+            node,
+        );
     }
 }
 
@@ -208,7 +215,7 @@ impl Shard {
                     // A lock that is granted writes nothing more, and a full log must not hide the grant.
                     let is_grant = request.spec.id == CommandId::CoLock;
                     let room = |bytes| if is_grant { Ok(()) } else { room(bytes) };
-                    let mut reply = Vec::new();
+                    let mut reply = Vec::with_capacity(REPLY_BYTES);
                     let execute =
                         |shard: &mut Self| request.execute(shard, now, waiter.version, &mut reply, &room);
                     let (holds, refusal) = match self.with_stamp(place.0, stamp.as_mut(), execute) {
@@ -228,7 +235,10 @@ impl Shard {
     /// transaction may bring comes later.
     fn now_possible(&self, request: OwnedCommand) -> OwnedCommand {
         let is_free = |slot| self.admit(slot, request.spec.flags.contains(Flags::WRITE)).is_ok();
-        match is_move(request.spec) || request.slots().into_iter().all(is_free) {
+        match is_move(request.spec)
+            || request.only_slot().is_some()
+            || request.slots().into_iter().all(is_free)
+        {
             true => request,
             false => request.waiting_on(|key| is_free(request.database.slot_of(key))),
         }
@@ -249,18 +259,10 @@ impl Shard {
             match self.has_for(waiter, awaited, place, now) {
                 Ok(true) => {}
                 Ok(false) => {
-                    // The next may wait for another type.
-                    *at += 1;
-                    if let Wanted::Elements(lacking) = awaited
-                        && !lacking.is_there(
-                            &self.tables,
-                            self.tables.key_at(place.0, place.1, &place.2),
-                            &place.2,
-                            now.unix_ms,
-                        )
-                    {
-                        *at += self.blocked.count_waiting_for(lacking, place, *at);
-                    }
+                    // The key has nothing for those that wait for the same. But a move may only lack its destination.
+                    let has_elements = slots_of_move(&waiter.request).is_some()
+                        && element_count(&self.tables, now.unix_ms, place) > 0;
+                    *at = if has_elements { *at + 1 } else { self.blocked.end_of_run(place, *at) };
                     continue;
                 }
                 Err(refusal) if refusal.waits() => return Next::Later,

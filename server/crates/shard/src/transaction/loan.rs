@@ -160,6 +160,8 @@ impl Transactions<'_> {
         shard
             .effects
             .count(from.effects.pushed() - std::mem::replace(&mut from.counted, from.effects.pushed()));
+        // Only the first shard has counted the changes, and another may have got a key that is due sooner.
+        shard.expire_cycle.wake();
         shard.queue_removal_events();
         shard.tables.begin_command(now.unix_ms, true);
         let local = shard.tables.local_slots();

@@ -4,8 +4,10 @@
 //! under a read lock. Subscriptions change under the write lock, so no message is queued for a subscription that has
 //! ended. In a cluster the message is also added to an outbox for each other node that may have subscribers.
 
+mod batch;
 mod directory;
 mod duplicates;
+mod forwarding;
 mod outbox;
 
 use std::cell::{Cell, RefCell};
@@ -13,12 +15,14 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+pub use batch::{Added, Assembly, Chunk, Entry, decode_batch};
 use carousel_commands::{Case, glob_match};
 use carousel_protocol::resp::{ReplyWriter, Version};
 use carousel_protocol::{NodeId, ShardId, SlotId, key_slot};
 pub use directory::{Progress, Update};
 pub use duplicates::{Duplicates, PublicationId};
-pub use outbox::{BATCH_BYTES_MAX, Outbox, decode_batch};
+pub use forwarding::Source;
+pub use outbox::{Outbox, Part};
 use parking_lot::{Mutex, RwLock};
 use serde::{Deserialize, Serialize};
 
@@ -73,7 +77,8 @@ pub enum Forward<'a> {
 #[derive(Default)]
 pub struct PubSub {
     state: RwLock<State>,
-    pub duplicates: Mutex<Duplicates>,
+    forwarding: forwarding::Forwarding,
+    pub(crate) duplicates: Mutex<Duplicates>,
     /// Subscribers that were disconnected at their hard output limit.
     pub overflows: AtomicU64,
     /// Messages that could not be forwarded, counted once per node that missed them.
@@ -276,17 +281,6 @@ impl PubSub {
                 client.kill();
             }
         }
-    }
-
-    /// Keeps one outbox for each of `nodes` and closes the others. Returns the new ones, which need a sender.
-    pub fn set_peers(&self, nodes: &BTreeSet<NodeId>) -> Vec<(NodeId, Arc<Outbox>)> {
-        let outboxes = &mut self.state.write().outboxes;
-        outboxes.iter().filter(|(node, _)| !nodes.contains(node)).for_each(|(_, outbox)| outbox.close());
-        outboxes.retain(|node, _| nodes.contains(node));
-        let missing = nodes.iter().filter(|node| !outboxes.contains_key(node));
-        let new: Vec<(NodeId, Arc<Outbox>)> = missing.map(|node| (*node, Arc::default())).collect();
-        outboxes.extend(new.iter().cloned());
-        new
     }
 }
 

@@ -1,116 +1,213 @@
-//! Messages that wait to be forwarded to one other node.
+//! Messages that wait to be sent to one other node, in [batches](super::batch).
 //!
-//! Publishers wait while an outbox is *congested*, unless its node has *stalled*. Messages are dropped only if they cannot
-//! wait: see [`Outbox::add`].
-//!
-//! The sender takes all of them at once, as a *batch*: a sequence of messages with this layout.
-//!
-//! | bytes | field |
-//! |---|---|
-//! | 1 | 0 for `PUBLISH`, 1 for `SPUBLISH`, 2 for a keyspace event |
-//! | 4 | length of the channel, little endian |
-//! | 4 | length of the payload, little endian |
-//! | | channel, then payload |
+//! Publishers wait while an outbox is *congested*, unless it has *stalled*. Messages are dropped only if they cannot wait.
 
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use carousel_runtime::random::random_bytes;
+use carousel_shard::distributed::Blob;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::Message;
-use crate::limits;
+use super::batch::{Chunk, put_message, put_request};
+use super::{Message, PublicationId};
 
-const HEADER_BYTES: usize = 9;
-
-/// An outbox that holds this much accepts no further message.
-const FULL_BYTES: usize = 32 * 1024 * 1024;
+/// A batch takes no further entry once it has so many bytes. A longer one is sent in several chunks.
+const CHUNK_BYTES: usize = 64 * 1024;
+/// An outbox that holds this much accepts no further message that nobody waits for.
+pub(super) const FULL_BYTES: usize = 32 * 1024 * 1024;
 /// Publishers wait while an outbox holds this much.
 const CONGESTED_BYTES: usize = 512 * 1024;
-/// The least share of an outbox, however low `maxmemory` is.
+/// The least share of a node, however low `maxmemory` is.
 const SHARE_BYTES_MIN: usize = 2 * CONGESTED_BYTES;
-/// A node has stalled if it has taken nothing for this long.
-const STALLED_AFTER: Duration = Duration::from_secs(1);
+/// How long a stall lasts, unless the node answers.
+const STALL: Duration = Duration::from_secs(5);
+/// An attempt that fails after this time has met silence, and not a refusal.
+const SILENCE_NS: u64 = 200_000_000;
+/// For how long a chunk is sent again to a silent node.
+const REPEATED_NS: u64 = 4_000_000_000;
 
 /// How long a node listens after it has asked for events.
 const LISTENING: Duration = Duration::from_secs(5);
 /// The least time between two warnings about one outbox.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The longest batch: an outbox that was almost full, and the longest message.
-pub const BATCH_BYTES_MAX: usize = FULL_BYTES + HEADER_BYTES + 2 * limits::BULK_BYTES_MAX as usize;
-
 /// See the module.
 #[derive(Default)]
 pub struct Outbox {
     state: Mutex<State>,
     changed: Notify,
+    /// The bytes that wait in all outboxes for the same node.
+    node_bytes: Arc<AtomicUsize>,
 }
 
 #[derive(Default)]
 struct State {
-    batch: Vec<u8>,
-    /// The bytes of keyspace events in the batch.
+    waiting: VecDeque<Batch>,
+    /// Their bytes, and those of their keyspace events.
+    bytes: usize,
     event_bytes: usize,
-    /// The longest message in the batch. It does not count, so that the messages behind it are not dropped.
+    /// Their longest entry. It does not count, so that the messages behind it are not dropped.
     longest_bytes: usize,
-    /// Since when the sender has tried in vain.
-    unanswered_since: Option<Instant>,
+    /// The batch that is being sent, and how much of it has been.
+    sending: Option<(Batch, usize)>,
+    /// A random number, and that of the last batch that was begun.
+    name: Option<(u64, u64)>,
+    stalled_until: Option<Instant>,
     is_closed: bool,
     warned_at: Option<Instant>,
     listens_until: Option<Instant>,
+    /// The outboxes of single threads for the same node.
+    others: Vec<Arc<Outbox>>,
+}
+
+#[derive(Default)]
+struct Batch {
+    bytes: Vec<u8>,
+    event_bytes: usize,
+    messages: usize,
+    requests: usize,
+}
+
+/// A chunk that is being sent.
+pub struct Part {
+    pub chunk: Chunk,
+    /// How many requests it completes.
+    pub requests: usize,
+    /// The same for messages.
+    pub(super) messages: usize,
+    /// When it was first sent, and when again.
+    first_ns: Option<u64>,
+    again_ns: Option<u64>,
+}
+
+impl Part {
+    /// It is about to be sent.
+    pub fn note_attempt(&mut self, now_ns: u64) {
+        self.again_ns = self.first_ns.map(|_| now_ns);
+        self.first_ns.get_or_insert(now_ns);
+    }
+
+    /// Whether to send it again after a failure. That is done once, and for a while longer if the node is only silent.
+    pub fn is_worth_repeating(&self, now_ns: u64) -> bool {
+        let attempts = self.first_ns.zip(self.again_ns);
+        attempts.is_none_or(|(first_ns, again_ns)| {
+            now_ns >= again_ns + SILENCE_NS && now_ns < first_ns + REPEATED_NS
+        })
+    }
 }
 
 impl State {
-    fn has_stalled(&self) -> bool {
-        self.unanswered_since.is_some_and(|since| since.elapsed() >= STALLED_AFTER)
-    }
-
-    fn is_full(&self, is_event: bool, share_bytes: usize) -> bool {
-        let bytes = self.batch.len() - self.longest_bytes;
-        self.batch.len() >= FULL_BYTES
-            || bytes >= share_bytes && self.has_stalled()
-            || is_event && self.event_bytes >= share_bytes
+    fn is_stalled(&self) -> bool {
+        self.stalled_until.is_some_and(|until| Instant::now() < until)
     }
 }
 
 impl Outbox {
-    /// Adds a message. Returns false if the outbox is full.
-    ///
-    /// `share_bytes` limits keyspace events, and all messages for a node that has stalled.
+    /// Adds a message that nobody waits for. Returns false if the outbox is full. `share_bytes` also limits keyspace events.
     pub(super) fn add(&self, message: Message<'_>, is_event: bool, share_bytes: usize) -> bool {
-        let mut state = self.state.lock();
-        if state.is_full(is_event, share_bytes.clamp(SHARE_BYTES_MIN, FULL_BYTES)) {
+        let (mut state, share_bytes) = (self.state.lock(), share_bytes.clamp(SHARE_BYTES_MIN, FULL_BYTES));
+        let has_room = state.bytes < FULL_BYTES && !(is_event && state.event_bytes >= share_bytes);
+        has_room
+            && self.append(&mut state, share_bytes, |batch| {
+                let before = batch.bytes.len();
+                put_message(&mut batch.bytes, message, is_event);
+                batch.messages += 1;
+                batch.event_bytes += if is_event { batch.bytes.len() - before } else { 0 };
+            })
+    }
+
+    /// Adds the messages of a request, whose connection bounds them. Returns false if they are dropped.
+    pub(super) fn add_request<'a>(
+        &self,
+        id: Option<PublicationId>,
+        messages: impl Iterator<Item = Message<'a>> + Clone,
+        share_bytes: usize,
+    ) -> bool {
+        self.append(&mut self.state.lock(), share_bytes.clamp(SHARE_BYTES_MIN, FULL_BYTES), |batch| {
+            (batch.messages, batch.requests) =
+                (batch.messages + messages.clone().count(), batch.requests + 1);
+            put_request(&mut batch.bytes, id, messages);
+        })
+    }
+
+    /// Adds an entry, unless the outbox has stalled and its node has its share.
+    fn append(&self, state: &mut State, share_bytes: usize, put: impl FnOnce(&mut Batch)) -> bool {
+        if state.is_stalled() && self.node_bytes.load(Ordering::Relaxed) >= share_bytes + state.longest_bytes
+        {
             return false;
         }
-        let bytes = HEADER_BYTES + message.channel.len() + message.payload.len();
-        state.longest_bytes = state.longest_bytes.max(bytes);
-        state.event_bytes += if is_event { bytes } else { 0 };
-        let batch = &mut state.batch;
-        if batch.is_empty() {
+        if state.waiting.back().is_none_or(|last| last.bytes.len() >= CHUNK_BYTES) {
+            state.waiting.push_back(Batch::default());
             self.changed.notify_one();
         }
-        batch.push(if is_event { 2 } else { message.is_sharded.into() });
-        for part in [message.channel, message.payload] {
-            batch.extend(u32::try_from(part.len()).expect("an argument is at most 1 GiB").to_le_bytes());
-        }
-        batch.extend_from_slice(message.channel);
-        batch.extend_from_slice(message.payload);
+        let batch = state.waiting.back_mut().expect("just added");
+        let before = (batch.bytes.len(), batch.event_bytes);
+        put(batch);
+        let bytes = batch.bytes.len() - before.0;
+        state.event_bytes += batch.event_bytes - before.1;
+        (state.bytes, state.longest_bytes) = (state.bytes + bytes, state.longest_bytes.max(bytes));
+        self.node_bytes.fetch_add(bytes, Ordering::Relaxed);
         true
+    }
+
+    /// Takes the next chunk.
+    pub fn next_part(&self) -> Option<Part> {
+        let state = &mut *self.state.lock();
+        let (process, number) = state.name.get_or_insert_with(|| (u64::from_le_bytes(random_bytes()), 0));
+        let (mut batch, offset) = state.sending.take().or_else(|| {
+            let batch = state.waiting.pop_front()?;
+            (state.bytes, state.event_bytes) =
+                (state.bytes - batch.bytes.len(), state.event_bytes - batch.event_bytes);
+            state.longest_bytes = state.longest_bytes.min(state.bytes);
+            self.node_bytes.fetch_sub(batch.bytes.len(), Ordering::Relaxed);
+            *number += 1;
+            Some((batch, 0))
+        })?;
+        // Most batches end a little beyond the size of a chunk.
+        let is_last = batch.bytes.len() - offset <= 2 * CHUNK_BYTES;
+        let bytes = match offset {
+            0 if is_last => std::mem::take(&mut batch.bytes),
+            _ => batch.bytes[offset..batch.bytes.len().min(offset + 2 * CHUNK_BYTES)].to_vec(),
+        };
+        let (requests, messages) = if is_last { (batch.requests, batch.messages) } else { (0, 0) };
+        state.sending = (!is_last).then_some((batch, offset + bytes.len()));
+        let chunk =
+            Chunk { process: *process, batch: *number, offset: offset as u64, is_last, bytes: Blob(bytes) };
+        Some(Part { chunk, requests, messages, first_ns: None, again_ns: None })
+    }
+
+    /// Completes when it has a new batch, or is closed.
+    pub fn changed(&self) -> impl Future<Output = ()> {
+        self.changed.notified()
     }
 
     pub(super) fn is_congested(&self) -> bool {
         let state = self.state.lock();
-        state.batch.len() - state.event_bytes >= CONGESTED_BYTES && !state.has_stalled()
+        state.bytes - state.event_bytes >= CONGESTED_BYTES && !state.is_stalled()
     }
 
-    /// The sender is about to send a part of a batch.
-    pub fn note_sending(&self) {
-        self.state.lock().unanswered_since.get_or_insert_with(Instant::now);
+    /// The node has not answered in time.
+    pub fn stall(&self) {
+        self.state.lock().stalled_until = Some(Instant::now() + STALL);
     }
 
-    /// The node has taken that part.
-    pub fn note_taken(&self) {
-        self.state.lock().unanswered_since = None;
+    pub fn is_stalled(&self) -> bool {
+        self.state.lock().is_stalled()
+    }
+
+    pub(super) fn note_answer(&self) {
+        self.state.lock().stalled_until = None;
+    }
+
+    /// A further outbox for the same node, which closes with this one.
+    pub(super) fn another(&self) -> Arc<Self> {
+        let other = Arc::new(Self { node_bytes: self.node_bytes.clone(), ..Self::default() });
+        self.state.lock().others.push(other.clone());
+        other
     }
 
     pub(super) fn listen(&self) {
@@ -133,84 +230,75 @@ impl Outbox {
 
     /// The node has left the cluster.
     pub(super) fn close(&self) {
-        self.state.lock().is_closed = true;
+        let mut state = self.state.lock();
+        state.is_closed = true;
+        state.others.iter().for_each(|other| other.close());
         self.changed.notify_one();
     }
 
-    /// Waits for messages and takes all of them. Returns `None` once the outbox is closed.
-    pub async fn next_batch(&self) -> Option<Vec<u8>> {
-        loop {
-            self.changed.notified().await;
-            let mut state = self.state.lock();
-            if state.is_closed {
-                return None;
-            }
-            if !state.batch.is_empty() {
-                (state.event_bytes, state.longest_bytes) = (0, 0);
-                return Some(std::mem::take(&mut state.batch));
-            }
-        }
+    pub fn is_closed(&self) -> bool {
+        self.state.lock().is_closed
     }
-}
-
-/// The messages of a batch, up to the first one that is malformed. Each comes with whether it is a keyspace event.
-pub fn decode_batch(mut batch: &[u8]) -> impl Iterator<Item = (Message<'_>, bool)> {
-    std::iter::from_fn(move || {
-        let (&kind, rest) = batch.split_first().filter(|(kind, _)| **kind <= 2)?;
-        let (channel_bytes, rest) = rest.split_first_chunk()?;
-        let (payload_bytes, rest) = rest.split_first_chunk()?;
-        let (channel, rest) = rest.split_at_checked(u32::from_le_bytes(*channel_bytes) as usize)?;
-        let (payload, rest) = rest.split_at_checked(u32::from_le_bytes(*payload_bytes) as usize)?;
-        batch = rest;
-        Some((Message { is_sharded: kind == 1, channel, payload }, kind == 2))
-    })
 }
 
 #[cfg(test)]
 mod tests {
-    use futures::FutureExt as _;
-
+    use super::super::batch::{Added, Assembly, Entry, decode_batch};
     use super::*;
 
+    const SHORT: Message<'_> = Message { is_sharded: false, channel: b"c", payload: b"" };
+
     #[test]
-    fn a_batch_decodes_to_its_messages_and_a_truncated_one_to_fewer() {
-        let outbox = Outbox::default();
-        let messages = [
-            Message { is_sharded: false, channel: b"", payload: b"one" },
-            Message { is_sharded: true, channel: b"news", payload: b"" },
-        ];
-        assert!(messages.iter().all(|message| outbox.add(*message, false, usize::MAX)));
-        let batch = outbox.next_batch().now_or_never().flatten().unwrap();
-        assert_eq!(decode_batch(&batch).collect::<Vec<_>>(), messages.map(|message| (message, false)));
-        for len in 0..batch.len() {
-            assert_eq!(decode_batch(&batch[..len]).count(), usize::from(len >= HEADER_BYTES + 3), "{len}");
+    fn messages_of_any_length_arrive_in_order_and_the_last_chunk_completes_a_request() {
+        let (outbox, mut assembly, long) = (Outbox::default(), Assembly::default(), vec![7; 5 * CHUNK_BYTES]);
+        let long = Message { payload: &long, ..SHORT };
+        assert!(outbox.add_request(None, [SHORT].into_iter(), 0));
+        assert!(outbox.add(long, false, 0) && outbox.add(SHORT, true, 0));
+        let (mut requests, mut bytes) = (Vec::new(), Vec::new());
+        while let Some(part) = outbox.next_part() {
+            requests.push(part.requests);
+            if let Added::Complete(batch) = assembly.add(part.chunk) {
+                bytes.extend(batch);
+            }
         }
-        assert_eq!(outbox.next_batch().now_or_never(), None);
-        outbox.close();
-        assert_eq!(outbox.next_batch().now_or_never(), Some(None));
+        assert_eq!(requests, [0, 0, 1, 0]);
+        assert!(decode_batch(&bytes).skip(1).eq([Entry::Message(long), Entry::Event(SHORT)]));
     }
 
     #[test]
-    fn a_full_outbox_refuses_messages_until_it_is_emptied() {
+    fn a_full_outbox_refuses_what_nobody_waits_for_until_it_is_emptied() {
         let (outbox, long) = (Outbox::default(), vec![0; FULL_BYTES]);
-        let short = Message { is_sharded: false, channel: b"c", payload: b"" };
-        assert!(outbox.add(Message { payload: &long, ..short }, false, usize::MAX));
-        assert!(!outbox.add(short, false, usize::MAX));
-        assert!(outbox.next_batch().now_or_never().is_some());
-        assert!(outbox.add(short, false, usize::MAX));
+        assert!(outbox.add(Message { payload: &long, ..SHORT }, false, usize::MAX));
+        assert!(!outbox.add(SHORT, false, usize::MAX) && outbox.add_request(None, [SHORT].into_iter(), 0));
+        assert!(outbox.next_part().is_some() && outbox.add(SHORT, false, usize::MAX));
     }
 
     #[test]
-    fn publishers_wait_for_a_slow_node_but_not_for_one_that_has_stalled() {
+    fn publishers_wait_for_a_slow_node_but_one_that_has_stalled_keeps_only_its_share() {
         let (outbox, payload) = (Outbox::default(), vec![0; CONGESTED_BYTES]);
-        let add = || outbox.add(Message { is_sharded: false, channel: b"c", payload: &payload }, false, 0);
+        let add = || outbox.add(Message { payload: &payload, ..SHORT }, false, 0);
         assert!(!outbox.is_congested());
         assert!(add() && add() && add() && outbox.is_congested());
-        outbox.state.lock().unanswered_since = Some(Instant::now() - STALLED_AFTER);
-        outbox.note_sending();
-        assert!(!outbox.is_congested() && !add());
-        outbox.note_taken();
+        let other = outbox.another();
+        outbox.stall();
+        other.stall();
+        assert!(!outbox.is_congested() && !add() && !other.add_request(None, [SHORT].into_iter(), 0));
+        outbox.note_answer();
         assert!(outbox.is_congested());
         assert!((0..20).all(|_| add()), "a burst is kept for a node that answers");
+    }
+
+    #[test]
+    fn a_chunk_is_repeated_once_after_a_refusal_and_for_longer_after_silence() {
+        let outbox = Outbox::default();
+        outbox.add(SHORT, false, 0);
+        let mut part = outbox.next_part().unwrap();
+        part.note_attempt(0);
+        assert!(part.is_worth_repeating(1));
+        part.note_attempt(1);
+        assert_eq!(
+            [2, 2 * SILENCE_NS, REPEATED_NS].map(|ns| part.is_worth_repeating(ns)),
+            [false, true, false]
+        );
     }
 }

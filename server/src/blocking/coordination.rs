@@ -1,0 +1,87 @@
+//! A relayed `CO.LOCK` or `CO.WATCH` with `BLOCK`. These wait at their primary, and may always be repeated.
+
+use std::pin::pin;
+use std::rc::Rc;
+
+use carousel_commands::block_timeout_ms;
+use carousel_protocol::command_table::Flags;
+use carousel_protocol::resp::Version;
+use carousel_relay::outcome_unknown;
+use carousel_shard::blocking::Claim;
+use carousel_shard::command::{Caller, OwnedCommand, Scope};
+use carousel_shard::distributed::{Answer, Delivery};
+use carousel_shard::receipts::Stamp;
+use futures::future::{Either, select};
+
+use super::offers::claim_of;
+use super::wait::{Began, deadline_ns, sleep_until, timeout_reply, try_begin};
+use crate::execute::attempt::Terms;
+use crate::execute::error_reply;
+use crate::relay::Router;
+use crate::relay::message::{Call, Command};
+use crate::relay::serve::{Origin, one_reply, unconfirmed};
+use crate::worker::{ShardHandle, Waits};
+
+impl Router {
+    /// Returns its reply.
+    pub(super) async fn coordination_reply(&self, mut command: OwnedCommand, version: Version) -> Vec<u8> {
+        let timeout_ms = block_timeout_ms(command.spec, command.argv()).ok().flatten();
+        let since_ns = self.handle.now().mono_ns;
+        let (mut retries, mut may_have_run) = (self.retries(), false);
+        let text = loop {
+            command.database = self.route(command.database);
+            let slot = command.database.slot_of(command.argv().get(1));
+            let sent_ns = self.handle.now().mono_ns;
+            let timeout_ms = timeout_ms.map(|ms| ms.saturating_sub((sent_ns - since_ns) / 1_000_000));
+            let call = Call::Await { command: Command(command.clone(), version), timeout_ms };
+            match self.call_primary(slot, call).await {
+                Ok(Answer::Replies(mut replies)) if replies.len() == 1 => return replies.remove(0).0,
+                Ok(Answer::Refused(text)) => break text,
+                Ok(_) => break outcome_unknown(slot),
+                Err(lost) => {
+                    may_have_run |= lost.is_uncertain && command.spec.flags.contains(Flags::WRITE);
+                    // The time that it has blocked for does not count.
+                    retries.timeout_ns += self.handle.now().mono_ns - sent_ns;
+                    if !retries.pause().await {
+                        break if may_have_run { outcome_unknown(slot) } else { lost.reason };
+                    }
+                }
+            }
+        };
+        error_reply(&text)
+    }
+}
+
+/// Executes a blocking command here, and waits until it is served.
+pub(crate) async fn execute_blocking(
+    handle: &Rc<ShardHandle>,
+    (Command(command, version), timeout_ms): (Command, Option<u64>),
+    mut stamp: Stamp,
+    origin: Origin,
+) -> Delivery {
+    let (now, slot) = (handle.now(), command.database.slot_of(command.argv().get(1)));
+    // These commands may be repeated, so nothing is lost if their node has gone.
+    let claim = match command.spec.id.is_coordination() {
+        true => Claim::new(|| true),
+        false => claim_of(handle, origin.sender, origin.is_fenced),
+    };
+    let caller =
+        Caller { counts_as_use: command.counts_as_use, ..Caller::internal(command.database, version) };
+    let terms = Terms { stamp: Some(&mut stamp), is_relayed: true, ..Terms::default() };
+    let served = match try_begin(handle, (caller, &claim), &command, (Scope::Slot, slot), terms) {
+        Ok(Began::Served(executed)) => Ok(executed),
+        Ok(Began::Blocked(mut wait)) => {
+            let served = pin!(wait.served(sleep_until(handle, deadline_ns(now, timeout_ms))));
+            let Either::Left((served, _)) = select(served, origin.cancelled).await else {
+                return unconfirmed(slot);
+            };
+            served.unwrap_or_else(|| Ok((timeout_reply(&command, version), Waits::new())))
+        }
+        Err(refusal) => Err(refusal),
+    };
+    match served {
+        Ok((reply, waits)) if handle.released(&waits).await.is_ok() => one_reply(reply),
+        Ok(_) => unconfirmed(slot),
+        Err(refusal) => refusal.into_delivery(),
+    }
+}

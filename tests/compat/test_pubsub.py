@@ -2,9 +2,11 @@
 
 import contextlib
 import signal
+import time
 
 import pytest
 
+import ports
 from harness import Raw, encode, eventually
 
 OK = b"+OK\r\n"
@@ -246,3 +248,16 @@ def test_a_script_publishes_and_its_writes_on_any_shard_have_events(node):
             events = {listener.reply() for _ in range(6)}
         assert events == {message("__keyevent@0__:set", f"made:{n}") for n in range(1, 7)}
         assert [subscriber.reply(), subscriber.call("PING")] == [message("c", "ready"), PONG]
+
+
+def test_a_key_that_comes_from_another_shard_expires_on_time(node):
+    with ports.Client(node.port) as client:
+        first, second = ports.tags_at(node)[:2]
+        assert client.call("FLUSHALL") == "OK"
+        for source, destination in [(first, second), (second, first)]:
+            assert client.pipeline(["SET", f"{destination}late", 1, "EX", 1000], ["SET", source, 1, "PX", 900])
+            # The destination's shard has seen all its keys by then, and rests until the first is due.
+            time.sleep(0.5)
+            client.call("RENAME", source, destination)
+            keys = client.call("DBSIZE")
+            eventually("the key expires", lambda keys=keys: client.call("DBSIZE") < keys, 10)

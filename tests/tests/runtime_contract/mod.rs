@@ -136,7 +136,8 @@ contract! {
         a_dropped_timer_does_not_fire
         yielding_tasks_starve_neither_timers_nor_sockets
         io_is_looked_for_between_the_steps_of_a_task_that_yields
-        tasks_are_woken_from_other_threads;
+        tasks_are_woken_from_other_threads
+        waking_never_waits_for_the_other_thread;
     mailbox:
         messages_of_many_threads_arrive_in_order_per_sender
         a_sleeping_receiver_is_woken_each_time

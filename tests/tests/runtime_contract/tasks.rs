@@ -295,3 +295,27 @@ pub fn tasks_are_woken_from_other_threads<R: Runtime>() {
         waking.join().unwrap();
     });
 }
+
+/// The thread that wakes may hold a shard's mutex, and the other one may be waiting for that.
+pub fn waking_never_waits_for_the_other_thread<R: Runtime>() {
+    const TASKS: usize = 5000;
+    let woken = run::<R, _, _>(|| async {
+        let (senders, receivers): (Vec<_>, Vec<_>) = (0..TASKS).map(|_| oneshot::channel()).unzip();
+        let waiting = Rc::new(Cell::new(0));
+        let wait = |receiver| {
+            let waiting = waiting.clone();
+            start::<R, _>(async move {
+                waiting.update(|count| count + 1);
+                receiver.await
+            })
+        };
+        let tasks = join_all(receivers.into_iter().map(wait));
+        while waiting.get() < TASKS {
+            R::yield_now().await;
+        }
+        let wake_all = move || senders.into_iter().for_each(|sender| sender.send(()).unwrap());
+        thread::spawn(wake_all).join().unwrap();
+        tasks.await.into_iter().filter(Result::is_ok).count()
+    });
+    assert_eq!(woken, TASKS);
+}

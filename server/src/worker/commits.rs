@@ -1,8 +1,9 @@
 //! Waits until replies may be sent: for the logs, and in a cluster for the replicas.
 
 use std::cell::RefCell;
+use std::future::poll_fn;
 use std::sync::atomic::Ordering;
-use std::task::Waker;
+use std::task::{Context, Poll, Waker};
 
 use carousel_protocol::ShardId;
 use carousel_shard::{CommitWait, CommitWaitState, Shard};
@@ -173,17 +174,16 @@ impl ShardHandle {
         since: &mut Option<Since>,
     ) -> Released {
         for &(shard, wait) in waits {
-            loop {
-                let is_overdue = || since.is_some_and(|since| self.is_overdue(since));
-                if let Some(outcome) = self
-                    .outcome(shard, wait, false)
-                    .or_else(|| is_overdue().then(|| self.outcome(shard, wait, true))?)
-                {
-                    break outcome?;
-                }
-                since.get_or_insert_with(|| self.since_now());
-                self.woken().await;
-            }
+            let poll = |context: &mut Context<'_>| {
+                let is_overdue = since.is_some_and(|since| self.is_overdue(since));
+                self.poll_outcome(context.waker(), shard, wait, is_overdue).map(Poll::Ready).unwrap_or_else(
+                    || {
+                        since.get_or_insert_with(|| self.since_now());
+                        Poll::Pending
+                    },
+                )
+            };
+            poll_fn(poll).await?;
         }
         Ok(())
     }

@@ -32,6 +32,8 @@ const SHORT_REPLY_BYTES: usize = 24;
 /// A new receipt has room for the replies of a short transaction.
 const RECEIPT_BYTES_MIN: usize = 96;
 const RECEIPT_BYTES_KEPT: usize = 4096;
+/// The buffer for the receipts between two ticks is used again, up to this size.
+const PERIOD_BYTES_KEPT: usize = 64 << 10;
 /// How many flushes a shard remembers.
 const FLUSHES_KEPT: usize = 32;
 
@@ -203,8 +205,10 @@ impl Receipts {
     pub(crate) fn tick(&mut self, now_ns: u64, bytes_max: usize) {
         self.since_ns.get_or_insert(now_ns);
         if !self.current.receipts.is_empty() || !self.current.replaced.is_empty() {
-            let mut ended = std::mem::take(&mut self.current);
-            ended.receipts.shrink_to_fit();
+            let Period { receipts, replaced } = &mut self.current;
+            let ended = Period { receipts: receipts.clone(), replaced: std::mem::take(replaced) };
+            receipts.clear();
+            receipts.shrink_to(PERIOD_BYTES_KEPT);
             self.past_bytes += ended.receipts.len();
             self.past.push_back((now_ns, ended));
         }

@@ -101,7 +101,8 @@ pub(crate) fn prefetch_frames(slots: &Slots, tables: &Tables, frames: &[ToReplic
 /// [`prefetch_frames`] covers only the first. Returns how many records it has covered.
 pub(crate) fn prefetch_pending(slots: &Slots, tables: &Tables, slot: SlotId, seq: Seq) -> usize {
     let Some(pending) = slots.copy_of(slot).map(|copy| &copy.pending) else { return 1 };
-    if pending.get(1).is_none_or(|second| second.0 > seq) {
+    // For fewer records, decoding them twice costs more than it saves.
+    if pending.get(3).is_none_or(|fourth| fourth.0 > seq) {
         return 1;
     }
     let (mut keys, mut records) = (Vec::with_capacity(2 * GROUP_FRAMES), 0);

@@ -1,6 +1,8 @@
 //! No crate of the workspace has an import cycle between its top-level modules.
 //!
 //! A name that the crate root re-exports counts as an import of the module that defines it. Test code is left out.
+//!
+//! In the server, a folder for one kind of request has files in several layers. Each of those counts as a part of its layer.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -12,12 +14,46 @@ use syn::{Attribute, Item, ItemMod, ItemUse, UseTree};
 /// Re-exports old public paths, so it names every module.
 const REEXPORTS_ONLY: &str = "moved";
 
+/// The server's modules that belong to the layer of another top-level module. The longest match counts.
+const SERVER_LAYERS: Layers = &[
+    (
+        "connection",
+        &[
+            "blocking::blocked",
+            "blocking::client",
+            "blocking::several",
+            "pubsub::subscriptions",
+            "transaction::commands",
+            "transaction::relayed_exec",
+        ],
+    ),
+    (
+        "relay",
+        &[
+            "all_nodes",
+            "blocking::attempts",
+            "blocking::coordination",
+            "blocking::offers",
+            "pubsub::ordered",
+            "pubsub::transport",
+            "search::calls",
+            "transaction::across",
+            "transaction::merged",
+        ],
+    ),
+    ("execute", &["blocking", "pubsub", "search", "transaction"]),
+    ("worker", &["blocking::shard", "search::indexing"]),
+];
+
+type Layers = &'static [(&'static str, &'static [&'static str])];
+
 /// For each top-level module, the modules that it imports and one file that does so.
 type Graph = BTreeMap<String, BTreeMap<String, PathBuf>>;
 
-/// Walks a crate and collects the first name after `crate::` of every path.
+/// Walks a crate and collects the top-level module of every path.
 #[derive(Default)]
 struct Walker {
+    layers: Layers,
     /// The current module, from the root.
     module: Vec<String>,
     /// Where the files of the current module's children are.
@@ -36,15 +72,25 @@ impl Walker {
         self.file = outer;
     }
 
-    fn note(&mut self, path: &[String]) {
-        let Some(from) = self.module.first() else { return };
-        let ups = path.iter().take_while(|name| *name == "super").count();
-        let name = match path[0] == "crate" {
-            true => path.get(1),
-            false => path.get(ups).filter(|_| ups == self.module.len()),
+    /// The top-level module that a path from the root counts for.
+    fn top_of(&self, path: &[String]) -> Option<String> {
+        let layer_of = |len| {
+            let module = path.get(..len)?.join("::");
+            self.layers.iter().find(|(_, modules)| modules.contains(&&*module)).map(|(layer, _)| *layer)
         };
-        if let Some(name) = name {
-            self.named.entry(from.clone()).or_default().insert(name.clone(), self.file.clone());
+        layer_of(2).or(layer_of(1)).map(String::from).or(path.first().cloned())
+    }
+
+    fn note(&mut self, path: &[String]) {
+        let ups = path.iter().take_while(|name| *name == "super").count();
+        let from_root = match (&*path[0], self.module.len().checked_sub(ups)) {
+            ("crate", _) => path[1..].to_vec(),
+            ("self", _) => [&self.module, &path[1..]].concat(),
+            ("super", Some(kept)) => [&self.module[..kept], &path[ups..]].concat(),
+            _ => return,
+        };
+        if let Some((from, to)) = self.top_of(&self.module).zip(self.top_of(&from_root)) {
+            self.named.entry(from).or_default().insert(to, self.file.clone());
         }
     }
 
@@ -112,8 +158,8 @@ impl Visit<'_> for Walker {
     }
 }
 
-fn imports(root: &Path) -> Graph {
-    let mut walker = Walker { directory: root.parent().unwrap().into(), ..Walker::default() };
+fn imports(root: &Path, layers: Layers) -> Graph {
+    let mut walker = Walker { layers, directory: root.parent().unwrap().into(), ..Walker::default() };
     walker.read(root.into());
     let Walker { mut named, root_names, .. } = walker;
     named.remove(REEXPORTS_ONLY);
@@ -130,8 +176,8 @@ fn reaches<'a>(graph: &'a Graph, from: &'a str, to: &str, seen: &mut BTreeSet<&'
 }
 
 /// The imports that are part of a cycle.
-fn cycles(root: &Path) -> Vec<String> {
-    let graph = imports(root);
+fn cycles(root: &Path, layers: Layers) -> Vec<String> {
+    let graph = imports(root, layers);
     let edges = graph.iter().flat_map(|(from, all)| all.iter().map(move |(to, file)| (from, to, file)));
     edges
         .filter(|(from, to, _)| reaches(&graph, to, from, &mut BTreeSet::new()))
@@ -156,7 +202,8 @@ fn no_crate_has_an_import_cycle() {
         let mut roots = ["src/lib.rs", "src/main.rs"].iter().map(|root| folder.join(root));
         let root = roots.find(|root| root.exists()).unwrap();
         let name = folder.file_name().unwrap().display();
-        found.extend(cycles(&root).into_iter().map(|edge| format!("{name}: {edge}")));
+        let layers = if folder.ends_with("server") { SERVER_LAYERS } else { &[] };
+        found.extend(cycles(&root, layers).into_iter().map(|edge| format!("{name}: {edge}")));
     }
     assert!(found.is_empty(), "these imports form cycles:\n{}", found.join("\n"));
 }
@@ -170,8 +217,24 @@ fn a_cycle_is_found_through_reexports_and_nested_modules() {
         fs::write(folder.path().join("a.rs"), "use crate::{Thing, other};").unwrap();
         fs::write(folder.path().join("b.rs"), "mod inner { fn f() { super::super::c::g(); } }").unwrap();
         fs::write(folder.path().join("c.rs"), last).unwrap();
-        cycles(&root)
+        cycles(&root, &[])
     };
     assert_eq!(cycles_with("use super::a::*;"), ["a -> b (a.rs)", "b -> c (b.rs)", "c -> a (c.rs)"]);
     assert!(cycles_with("#[cfg(test)] mod tests { use crate::a; }").is_empty());
+}
+
+#[test]
+fn a_file_counts_for_its_layer() {
+    let cycles_with = |lower: &str| {
+        let folder = tempfile::tempdir().unwrap();
+        let root = folder.path().join("lib.rs");
+        let kind = format!("mod upper {{ use crate::top::A; }} mod lower {{ {lower} }}");
+        let top = "use crate::kind::{upper::B, lower::C};";
+        fs::write(&root, format!("mod top {{ {top} }} mod bottom {{}} mod kind {{ {kind} }}")).unwrap();
+        cycles(&root, &[("top", &["kind::upper"]), ("bottom", &["kind"])])
+    };
+    assert!(cycles_with("use crate::bottom::D;").is_empty());
+    for upwards in ["use super::upper::B;", "use crate::top::A;"] {
+        assert_eq!(cycles_with(upwards), ["bottom -> top (lib.rs)", "top -> bottom (lib.rs)"]);
+    }
 }

@@ -30,7 +30,7 @@ use crate::execute::attempt::Terms;
 use crate::execute::observe::seen;
 use crate::execute::{Executed, Failure, error_reply};
 use crate::plan::Target;
-use crate::relay::describe;
+use crate::relay::{Relay, describe};
 use crate::worker::{Waits, either};
 
 /// The reply to a blocking command.
@@ -315,7 +315,9 @@ impl Blocking<'_> {
         let waiter = if let Reach::Slot(slot) = reach { self.places.waiter_in(slot) } else { None };
         let options = Options { is_part: true, waiter, queues, ..Options::default() };
         let described = (reach, Traits { needs_client: true, ..traits });
-        Ok(self.connection.relay(described, (command.spec, command.argv()), Some(options)))
+        let id = self.connection.relay(described, (command.spec, command.argv()), Some(options));
+        self.connection.with_relay(Relay::flush);
+        Ok(id)
     }
 
     /// Whether an attempt has been served on this node, and further requests have arrived before its commit. Without those it awaits

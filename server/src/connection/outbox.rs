@@ -188,6 +188,12 @@ impl Outbox {
         mut writes: Pin<&mut impl Future>,
     ) -> impl Future<Output = ()> {
         poll_fn(move |context| {
+            // Otherwise an execution that awaits a response would be polled once in vain.
+            if self.is_awaited.get()
+                && let Some(relay) = self.relay.borrow_mut().as_mut()
+            {
+                relay.poll(context);
+            }
             let mut is_due = true;
             while !is_due || execution.as_mut().poll(context).is_pending() {
                 let is_held_back = self.settle(context);

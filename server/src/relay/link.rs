@@ -24,7 +24,7 @@ use std::time::Duration;
 use carousel_node::limits::PEER_READ_BYTES;
 use carousel_peer::hello::{LinkKind, ShardLinkHello};
 use carousel_relay::report::Report;
-use carousel_relay::{CallId, CopiedResults, NO_ANSWER, Target};
+use carousel_relay::{CallId, CopiedResults, NO_ANSWER, Target, append};
 use carousel_runtime::{LocalNotify, Reader, Writer, current, when_woken};
 use carousel_shard::Refusal;
 use carousel_shard::command::OwnedCommand;
@@ -82,29 +82,6 @@ impl Sleeper {
     }
 }
 
-/// As `postcard::to_extend`, which makes a call for each single byte.
-struct Appending<'a>(&'a mut Vec<u8>);
-
-impl postcard::ser_flavors::Flavor for Appending<'_> {
-    type Output = ();
-
-    #[inline]
-    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
-        self.0.push(byte);
-        Ok(())
-    }
-
-    #[inline]
-    fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
-        self.0.extend(bytes.iter().copied());
-        Ok(())
-    }
-
-    fn finalize(self) -> postcard::Result<()> {
-        Ok(())
-    }
-}
-
 impl Outgoing {
     fn send(&self, number: u64, body: &impl Serialize) {
         self.push(number, body, 0);
@@ -118,8 +95,7 @@ impl Outgoing {
         let start = bytes.len();
         bytes.extend_from_slice(&[0; 4]);
         bytes.extend_from_slice(&number.to_le_bytes());
-        postcard::serialize_with_flavor(body, Appending(&mut bytes))
-            .expect("numbers and bytes always encode");
+        append(&mut bytes, body);
         let len =
             u32::try_from(bytes.len() - start - HEADER_BYTES).expect("requests and replies are below 4 GiB");
         bytes[start..start + 4].copy_from_slice(&len.to_le_bytes());
@@ -222,7 +198,7 @@ pub(crate) struct Link {
     out: Outgoing,
     calls: RefCell<HashMap<u64, Caller>>,
     /// The blocked clients that may get an offer.
-    waiters: RefCell<BTreeMap<u64, UnboundedSender<Wakeup>>>,
+    waiters: RefCell<HashMap<u64, UnboundedSender<Wakeup>>>,
     last_number: Cell<u64>,
     /// The calls up to this one may have reached the other node.
     written_number: Cell<u64>,
@@ -256,14 +232,12 @@ impl Link {
     /// Fails the open calls, and sends nothing more.
     pub(crate) fn close(&self) {
         self.is_closed.set(true);
-        let mut calls = Vec::from_iter(self.calls.take());
-        calls.sort_unstable_by_key(|(number, _)| *number);
-        for (number, caller) in calls {
+        for (number, caller) in BTreeMap::from_iter(self.calls.take()) {
             if let Caller::Relay(inbox, call, reports) = caller {
                 inbox.put((call, reports, Err(self.lost(number))));
             }
         }
-        for (waiter, client) in self.waiters.take() {
+        for (waiter, client) in BTreeMap::from_iter(self.waiters.take()) {
             Wakeup::refused(waiter, Refusal::Unavailable(NO_ANSWER.into())).send(&client);
         }
         self.out.bytes.take();

@@ -1,7 +1,7 @@
 //! The `FT.*` commands that read an index. A [`Reader`] gets the parts of its result from the primaries, or inside a transaction from the
 //! shard that the transaction is on.
 //!
-//! [`crate::relay`] has the calls to the primaries and the commands that change an index. [`crate::worker`] keeps the indexes current.
+//! [`calls`] has the calls to the primaries and the commands that change an index. [`indexing`] keeps the indexes current.
 
 pub(crate) mod calls;
 mod dialect;

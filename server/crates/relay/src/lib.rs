@@ -27,4 +27,4 @@ pub use sender::{
     Action, Answered, CallId, CopiedResults, Fate, PAUSE_NS_MAX, REROUTED_NS_MAX, RequestId, Sender, Time,
     outcome_unknown,
 };
-pub use wire::{Batch, ClientMarks, Options, Requests, Status, encode, next_result, put_result};
+pub use wire::{Batch, ClientMarks, Options, Requests, Status, append, encode, next_result, put_result};

@@ -6,6 +6,7 @@ use carousel_shard::command::OwnedCommand;
 use carousel_shard::distributed::Blob;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use smallvec::SmallVec;
 
 /// A report with so many bytes takes no further events.
 const EVENT_BYTES_MAX: usize = 16 << 20;
@@ -25,7 +26,7 @@ pub struct Wanted {
 #[derive(Default, Serialize, Deserialize)]
 pub struct Report {
     /// For each command: its calls, and their nanoseconds together.
-    pub totals: Vec<(Named, u64, u64)>,
+    pub totals: SmallVec<[(Named, u64, u64); 2]>,
     /// In the order in which they happened.
     pub events: Vec<Event>,
     /// Events have been dropped.

@@ -88,6 +88,35 @@ pub struct ClientMarks {
     pub publication: Option<(u64, u64)>,
 }
 
+/// Appends a value in postcard.
+#[inline]
+pub fn append(out: &mut Vec<u8>, value: &impl Serialize) {
+    postcard::serialize_with_flavor(value, Appending(out)).expect("numbers and bytes always encode");
+}
+
+/// As `postcard::to_extend`, which makes a call for each single byte.
+struct Appending<'a>(&'a mut Vec<u8>);
+
+impl postcard::ser_flavors::Flavor for Appending<'_> {
+    type Output = ();
+
+    #[inline]
+    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
+        self.0.push(byte);
+        Ok(())
+    }
+
+    #[inline]
+    fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
+        self.0.extend(bytes.iter().copied());
+        Ok(())
+    }
+
+    fn finalize(self) -> postcard::Result<()> {
+        Ok(())
+    }
+}
+
 /// Appends a request.
 pub fn encode(out: &mut Vec<u8>, request: Request<'_>, write_quorum: Option<u8>, options: Option<&Options>) {
     let Request { slot, argv, database, version, counts_as_use, .. } = request;
@@ -115,9 +144,9 @@ pub fn encode(out: &mut Vec<u8>, request: Request<'_>, write_quorum: Option<u8>,
     argv.iter().for_each(|arg| out.extend_from_slice(&(arg.len() as u32).to_le_bytes()));
     argv.iter().for_each(|arg| out.extend_from_slice(arg));
     let Some(options) = options else { return };
-    *out = postcard::to_extend(options, std::mem::take(out)).expect("numbers and bytes always encode");
+    append(out, options);
     if let Some(marks) = marks {
-        *out = postcard::to_extend(&marks, std::mem::take(out)).expect("numbers always encode");
+        append(out, &marks);
     }
     out.extend_from_slice(&(options.queued.len() as u32).to_le_bytes());
     for command in &options.queued {

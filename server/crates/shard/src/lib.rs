@@ -60,6 +60,7 @@ pub mod backup;
 mod blob;
 pub mod blocking;
 mod budget;
+mod changed_keys;
 pub mod checkpoint;
 pub mod command;
 mod config;

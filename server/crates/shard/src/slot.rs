@@ -7,10 +7,10 @@ use carousel_commands::SlotKeys;
 use carousel_protocol::{Epoch, Incarnation, NodeId, Position, Seq, SlotId};
 use carousel_wal::record::LogPosition;
 
+use crate::changed_keys::ChangedKeys;
 use crate::history::EpochHistory;
 use crate::key_set::KeySet;
 use crate::message::Probe;
-use crate::replication::changed_keys::ChangedKeys;
 use crate::walk::Walk;
 
 /// Index of a remote shard in `Primary::peers`: one that holds copies of slots led here.

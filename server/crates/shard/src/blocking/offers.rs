@@ -129,6 +129,11 @@ impl Blocked {
         !self.offers.is_empty()
     }
 
+    #[inline]
+    fn has_offers_to_others(&self, waiter: Option<u64>) -> bool {
+        self.offers.keys().any(|other| Some(*other) != waiter)
+    }
+
     /// The waiters whose offers a command of an unsharded database should wait for. `waiter` is its own client's place, if it has one.
     /// A push waits for none, or each would take a round trip to an idle worker.
     pub fn offers_before(
@@ -136,7 +141,7 @@ impl Blocked {
         (spec, argv, database): (&'static CommandSpec, Argv<'_>, Database),
         waiter: Option<u64>,
     ) -> Vec<u64> {
-        if !self.has_offers()
+        if !self.has_offers_to_others(waiter)
             || database.home().is_none()
             || matches!(spec.id, CommandId::LPush | CommandId::RPush | CommandId::ZAdd)
         {
@@ -168,7 +173,9 @@ impl Blocked {
         (spec, argv, database): (&'static CommandSpec, Argv<'_>, Database),
         waiter: Option<u64>,
     ) -> bool {
-        if !self.has_offers() || database.home().is_none() || !is_pop(spec) {
+        let is_any_held_up =
+            self.has_offers_to_others(waiter) || self.has_offers() && !self.held_back.is_empty();
+        if !is_any_held_up || database.home().is_none() || !is_pop(spec) {
             return false;
         }
         let kind = awaited_type(spec);

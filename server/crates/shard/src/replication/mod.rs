@@ -3,7 +3,6 @@
 
 pub(crate) mod batching;
 pub(crate) mod buffers;
-pub(crate) mod changed_keys;
 pub(crate) mod commit;
 pub(crate) mod confirm;
 pub mod digest;
@@ -14,6 +13,7 @@ mod pair_tests;
 pub(crate) mod prefetching;
 pub mod primary;
 pub mod progress;
+mod read_waits;
 pub(crate) mod recent;
 pub mod replica;
 pub(crate) mod replica_read;

@@ -180,11 +180,11 @@ impl Shard {
         let mut places = self.blocked.take_postponed();
         let mut postponed = Vec::new();
         loop {
-            places.extend(self.effects.change_interest(|interest| interest.take_changed()));
-            if places.is_empty() {
+            let changed = self.effects.change_interest(|interest| interest.take_changed());
+            if places.is_empty() && changed.is_empty() {
                 break;
             }
-            for place in std::mem::take(&mut places) {
+            for place in std::mem::take(&mut places).into_iter().chain(changed) {
                 if !self.serve_key(now, &place, room) {
                     postponed.push(place);
                 }

@@ -2,46 +2,11 @@
 //!
 //! All keys of such a database are in one slot, which under steady writes always has open records.
 
-use carousel_cluster::planted::{Bug, is_planted};
-use carousel_commands::{Effect, EffectIter};
+use carousel_protocol::SlotId;
 use carousel_protocol::command_table::{CommandId, Flags, Place};
-use carousel_protocol::{Database, Seq, SlotId};
 
+use crate::changed_keys::ChangedKeys;
 use crate::{CommitWait, Request, Slots};
-
-/// Far more than the records that are open at a time, unless clients pipeline their writes.
-const BUCKETS: usize = 2048;
-
-/// The last record of one leadership term that has changed each key of a slot. A collision only makes a read wait.
-#[derive(Debug)]
-pub(crate) struct ChangedKeys {
-    by_hash: Box<[Seq]>,
-    /// The last record that may have changed any key.
-    any: Seq,
-}
-
-/// It does not use the tables' hasher, whose seed can change.
-fn bucket_of(key: &[u8]) -> usize {
-    rapidhash::v3::rapidhash_v3(key) as usize % BUCKETS
-}
-
-impl ChangedKeys {
-    /// Notes a record. One without effects, such as a barrier, counts for all keys. So do coordination state and intents.
-    pub(crate) fn note(&mut self, seq: Seq, effects: &[u8]) {
-        if effects.is_empty() {
-            self.any = seq;
-        }
-        for (database, effect) in EffectIter::new(effects).flatten() {
-            if matches!(effect, Effect::Delete { .. } | Effect::Clear) && is_planted(Bug::ReadPastRemoval) {
-                continue;
-            }
-            if database == Database::RESERVED || effect.key().is_none() {
-                self.any = seq;
-            }
-            effect.written_keys(database).for_each(|(_, key)| self.by_hash[bucket_of(key)] = seq);
-        }
-    }
-}
 
 /// Whether a request's reply depends on nothing but the keys that it names.
 fn sees_only_its_keys(Request { spec, database, .. }: Request<'_>) -> bool {
@@ -56,10 +21,9 @@ impl Slots {
     #[inline]
     pub(crate) fn note_changed_keys(&mut self, slot: SlotId) {
         let index = self.index(slot);
-        let any = self[index].last_seq;
+        let last = self[index].last_seq;
         if let Some(lead) = self[index].lead_mut() {
-            lead.changed_keys
-                .get_or_insert_with(|| Box::new(ChangedKeys { by_hash: vec![Seq(0); BUCKETS].into(), any }));
+            lead.changed_keys.get_or_insert_with(|| Box::new(ChangedKeys::after(last)));
         }
     }
 
@@ -73,7 +37,7 @@ impl Slots {
             return wait;
         }
         let keys = request.spec.key_indices(request.argv).map(|index| request.argv.get(index));
-        match keys.map(|key| changed.by_hash[bucket_of(key)].max(changed.any)).max() {
+        match keys.map(|key| changed.last_change(key)).max() {
             Some(seq) if seq <= state.commit => CommitWait::None,
             Some(seq) => CommitWait::Commit { slot, seq, reign },
             None => wait,

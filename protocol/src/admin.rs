@@ -277,6 +277,9 @@ pub struct Databases {
     /// Databases take writes while they change their mode. That needs all nodes to be upgraded.
     #[serde(default)]
     pub changes_online: bool,
+    /// Databases can be partly sharded. That needs all nodes to be upgraded.
+    #[serde(default)]
+    pub takes_prefixes: bool,
     /// The running change of mode.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mode_change: Option<crate::mode_change::ChangeStatus>,
@@ -291,9 +294,12 @@ pub struct Databases {
 pub struct DatabaseStatus {
     /// What `SELECT` takes.
     pub number: u16,
-    /// `sharded` or `unsharded`.
+    /// `sharded` or `unsharded`. A partly sharded database counts as unsharded.
     pub mode: String,
-    /// The slot of all its keys, if it is unsharded.
+    /// Which keys are spread, if it is partly sharded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rule: Option<crate::prefixes::Rule>,
+    /// Its home, if it is unsharded: the slot of all keys that no rule spreads.
     pub slot: Option<u16>,
     /// The address of that slot's primary.
     pub primary: Option<String>,

@@ -6,6 +6,7 @@ use std::str::FromStr;
 use memchr::memchr;
 use serde::{Deserialize, Serialize};
 
+pub use crate::database::Database;
 use crate::key_crc::crc16_of;
 
 /// A hash slot, 0..16384: `crc16-XMODEM(hash tag or whole key) mod 16384`, as in Redis Cluster.
@@ -94,122 +95,6 @@ fn find_hash_tag(key: &[u8]) -> &[u8] {
     match memchr(b'}', rest) {
         Some(0) | None => key,
         Some(close) => &rest[..close],
-    }
-}
-
-/// The number of a database, which `SELECT` chooses: part of a key's identity.
-///
-/// A request in a database that is not sharded also carries where its keys are: see [`Self::with_home`] and [`Self::with_frontier`].
-// From the lowest bits on, 16 each: the number, the home + 1 if it is unsharded, and the frontier and the home if it is mixed.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize)]
-pub struct Database(u64);
-
-impl Database {
-    /// How many there can be; the setting `databases` says how many there are.
-    pub const COUNT_MAX: u16 = 16_384;
-
-    /// The database that a connection begins in.
-    pub const MAIN: Self = Self(0);
-
-    /// Where the server keeps a slot's coordination state. No client can select it, and [`Self::new`] never returns it.
-    pub const RESERVED: Self = Self(Self::COUNT_MAX as u64);
-
-    /// The database of that number, or `None` where it is not below [`Self::COUNT_MAX`].
-    #[inline]
-    pub const fn new(raw: u16) -> Option<Self> {
-        if raw < Self::COUNT_MAX { Some(Self(raw as u64)) } else { None }
-    }
-
-    /// The number.
-    #[inline]
-    pub const fn get(self) -> u16 {
-        self.0 as u16
-    }
-
-    /// The number as an index.
-    #[inline]
-    pub const fn index(self) -> usize {
-        self.get() as usize
-    }
-
-    /// Whether it is the one that a connection begins in.
-    #[inline]
-    pub const fn is_main(self) -> bool {
-        self.get() == 0
-    }
-
-    /// The one after it, or `None` after the last that there can be.
-    #[inline]
-    pub const fn next(self) -> Option<Self> {
-        Self::new(self.get() + 1)
-    }
-
-    /// The same number, with the slot that has all its keys if it is unsharded. Values with different homes are not equal.
-    #[must_use]
-    #[inline]
-    pub fn with_home(self, home: Option<SlotId>) -> Self {
-        Self(u64::from(self.get()) | home.map_or(0, |slot| (u64::from(slot.get()) + 1) << 16))
-    }
-
-    /// What [`Self::with_home`] has set.
-    #[inline]
-    pub fn home(self) -> Option<SlotId> {
-        SlotId::new(((self.0 >> 16) as u16).wrapping_sub(1))
-    }
-
-    /// The same number, with the layout that a change of mode has reached. Keys whose [`key_slot`] is below `frontier` are in that
-    /// slot, and all others are in `home`. So 0 means unsharded and [`SlotId::COUNT`] sharded. In between, the database is *mixed*.
-    #[must_use]
-    pub fn with_frontier(self, home: SlotId, frontier: u16) -> Self {
-        match frontier {
-            0 => self.with_home(Some(home)),
-            SlotId::COUNT.. => self.plain(),
-            _ => Self(self.plain().0 | u64::from(frontier) << 32 | u64::from(home.get()) << 48),
-        }
-    }
-
-    /// The home and the frontier of a mixed database. Its [`Self::home`] is `None`, because it has the rules of a sharded one.
-    #[inline]
-    pub fn mixed(self) -> Option<(SlotId, u16)> {
-        let frontier = (self.0 >> 32) as u16;
-        if frontier == 0 { None } else { Some((SlotId::new((self.0 >> 48) as u16)?, frontier)) }
-    }
-
-    /// Whether it is neither unsharded nor mixed.
-    #[inline]
-    pub const fn is_sharded(self) -> bool {
-        self.0 >> 16 == 0
-    }
-
-    /// The slot that has the keys whose [`key_slot`] is `natural`.
-    #[inline]
-    pub fn place(self, natural: SlotId) -> SlotId {
-        if self.is_sharded() {
-            return natural;
-        }
-        match self.mixed() {
-            Some((home, frontier)) if natural.get() >= frontier => home,
-            _ => self.home().unwrap_or(natural),
-        }
-    }
-
-    /// The number alone, under which keys are stored.
-    #[inline]
-    #[must_use]
-    pub const fn plain(self) -> Self {
-        Self(self.get() as u64)
-    }
-
-    /// The slot of a key in this database.
-    #[inline]
-    pub fn slot_of(self, key: &[u8]) -> SlotId {
-        self.home().unwrap_or_else(|| self.place(key_slot(key)))
-    }
-}
-
-impl fmt::Display for Database {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.get().fmt(f)
     }
 }
 

@@ -4,11 +4,13 @@
 pub mod admin;
 pub mod balance;
 pub mod command_table;
+mod database;
 #[doc(hidden)]
 pub mod feed;
 pub mod ids;
 mod key_crc;
 pub mod mode_change;
+pub mod prefixes;
 pub mod resp;
 pub mod slot_map;
 pub mod text;

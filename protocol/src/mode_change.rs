@@ -6,6 +6,7 @@ use std::ops::Range;
 use serde::{Deserialize, Serialize};
 
 use crate::feed::Cut;
+use crate::prefixes::Rule;
 use crate::{Database, SlotId};
 
 /// Where the keys of a changing database are. See [`Database::with_frontier`].
@@ -104,6 +105,9 @@ pub struct ChangeStatus {
     pub databases: Vec<u16>,
     /// The mode that they will have: `sharded` or `unsharded`.
     pub mode: String,
+    /// The rules of those that will be partly sharded. `mode` then says only whether keys leave their home or return to it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub rules: Vec<(u16, Rule)>,
     /// It is taking them back to the mode that they had.
     pub is_cancelled: bool,
     /// The memory of the keys that have been copied to their new slots.
@@ -129,6 +133,9 @@ pub struct ChangeEstimate {
     pub pieces: u64,
     /// The most that one node needs for a piece, beside its keys.
     pub extra_bytes: u64,
+    /// The memory of the keys that would move. Version 0.4.0 does not say.
+    #[serde(default)]
+    pub moved_bytes: Option<u64>,
 }
 
 #[cfg(test)]

@@ -164,13 +164,19 @@ class Deployment:
         return list(json.loads(reply)["databases"]) if isinstance(reply, str) else []
 
     async def home_slot(self) -> int | None:
-        """The one slot of the clients' database. `None` if that is sharded, or if the node does not say."""
+        """The home of the clients' database. `None` if that is sharded, or if the node does not say."""
         return next((entry.get("slot") for entry in await self.databases() if entry["number"] == self.database), None)
+
+    async def layout(self) -> str | None:
+        """The mode of the clients' database. `None` if the node does not say."""
+        entry = next((entry for entry in await self.databases() if entry["number"] == self.database), {})
+        return "partly sharded" if "rule" in entry else entry.get("mode")
 
     async def primaries(self) -> dict[int, Node]:
         """Those of the unsharded databases."""
         nodes = {node.address: node for node in self.nodes}
-        return {one["number"]: nodes[one["primary"]] for one in await self.databases() if one.get("primary") in nodes}
+        unsharded = (one for one in await self.databases() if "rule" not in one)
+        return {one["number"]: nodes[one["primary"]] for one in unsharded if one.get("primary") in nodes}
 
     async def map_versions(self) -> set[int | None]:
         """The versions of the map that the nodes have. `None` stands for a node that does not say."""
@@ -186,7 +192,7 @@ class Deployment:
         """
         if not self.is_cluster:
             return True
-        return await self.home_slot() is not None and len(versions | await self.map_versions()) == 1
+        return await self.layout() == "unsharded" and len(versions | await self.map_versions()) == 1
 
     async def await_answers(self, nodes: list[Node]) -> None:
         deadline = elapsed_s() + RECOVERY_LIMIT_S

@@ -257,11 +257,23 @@ async def hand_over(scene: Scene) -> None:
     await scene.deployment.admin("failover", scene.dice.choice(scene.deployment.nodes).address)
 
 
+def any_rule(scene: Scene) -> list[str]:
+    """The options of a rule that leaves the locks in the home. Some prefixes part the keys of one hash tag."""
+    locks = [f"{{{scene.tags[0]}}}{name}" for name in ("lock", "counter", "watched")]
+    others = [f"{{{tag}}}" for tag in scene.tags[1:]] + [f"{{{scene.tags[0]}}}{start}" for start in ("a", "s", "t")]
+    others += ["scanned:", "fresh:", "renamed:1", "register:", "once:"]
+    chosen = scene.dice.sample(others, scene.dice.randint(1, 7))
+    option, prefixes = scene.dice.choice((("--only", chosen), ("--except", chosen + locks)))
+    return [word for prefix in prefixes for word in (option, prefix)]
+
+
 async def change_mode(scene: Scene) -> None:
     deployment = scene.deployment
-    is_sharded = await deployment.home_slot() is None
-    action = "unshard" if is_sharded else "shard"
-    change = asyncio.ensure_future(deployment.admin("database", action, deployment.database))
+    layout = await deployment.layout()
+    rule = any_rule(scene) if scene.dice.random() < 0.5 else []
+    shards = layout == "unsharded" or (layout == "partly sharded" and scene.dice.random() < 0.4)
+    action = "shard" if rule or shards else "unshard"
+    change = asyncio.ensure_future(deployment.admin("database", action, deployment.database, *rule))
     if scene.dice.random() < 0.2:
         await asyncio.wait([change], timeout=scene.dice.uniform(0, 1))
         await deployment.admin("database", "cancel")

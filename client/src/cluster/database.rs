@@ -2,8 +2,9 @@
 
 use std::sync::atomic::Ordering;
 
-use carousel_protocol::SlotId;
+use carousel_protocol::command_table::lookup;
 use carousel_protocol::resp::Reply;
+use carousel_protocol::{Database, SlotId, key_slot};
 
 use super::{Call, ClusterClient};
 use crate::connection::session::{OpenError, Session};
@@ -20,6 +21,8 @@ pub(super) enum Mode {
     Unsharded(SlotId),
     /// It is changing its mode, and only a node that relays requests serves it.
     Mixed,
+    /// Only such a node serves it, and this says where its keys are.
+    PartlySharded(Database),
 }
 
 /// A node's answers on a [`Session::Layout`] connection.
@@ -28,6 +31,13 @@ pub(super) struct Layout {
     /// Its reply to `CLUSTER SLOTS`, if it was asked.
     pub(super) slots: Option<Reply>,
     pub(super) mode: Mode,
+}
+
+/// The slot of a request's first key in a partly sharded database.
+pub(super) fn slot_by_rules(layout: Database, args: &[&[u8]]) -> Option<SlotId> {
+    let spec = lookup(args.first()?)?;
+    let key = args.get(spec.keys.indices(args.len(), |index| args[index]).next()?)?;
+    Some(if spec.id.is_coordination() { layout.place(key_slot(key)) } else { layout.slot_of(key) })
 }
 
 impl ClusterClient {
@@ -46,14 +56,16 @@ impl ClusterClient {
             }
         };
         let home = connection.request(&[b"CLIENT", b"FORWARD", b"SLOT"]);
-        let (slots, home) = tokio::try_join!(slots, home).map_err(|error| error.to_string())?;
-        let mode = match home {
-            Reply::Null => match connection.request(&[b"CLIENT", b"FORWARD", b"MODE"]).await {
-                Ok(mode) if mode.as_str() == Some("mixed") => Mode::Mixed,
-                Ok(_) => Mode::Sharded,
-                Err(error) => return Err(error.to_string()),
-            },
-            Reply::Integer(slot) => {
+        let layout = connection.request(&[b"CLIENT", b"FORWARD", b"LAYOUT"]);
+        let (slots, home, layout) =
+            tokio::try_join!(slots, home, layout).map_err(|error| error.to_string())?;
+        // Version 0.4.0 tells only the home.
+        let layout: Option<Database> = layout.as_bytes().and_then(|json| serde_json::from_slice(json).ok());
+        let mode = match (layout, home) {
+            (Some(layout), _) if layout.rules().is_some() => Mode::PartlySharded(layout),
+            (Some(layout), _) if layout.mixed().is_some() => Mode::Mixed,
+            (_, Reply::Null) => Mode::Sharded,
+            (_, Reply::Integer(slot)) => {
                 u16::try_from(slot).ok().and_then(SlotId::new).map_or(Mode::Unknown, Mode::Unsharded)
             }
             _ => Mode::Unknown,

@@ -71,6 +71,8 @@ struct State {
     router: Router,
     /// The database is changing its mode.
     is_mixed: bool,
+    /// Where the keys are, if the database is partly sharded.
+    layout: Option<carousel_protocol::Database>,
     replicas: Replicas,
     /// When `replicas` was fetched.
     replicas_at: Option<Instant>,
@@ -94,7 +96,7 @@ struct Call<'a> {
 impl State {
     /// Whether a sharded cluster serves the database only to connections that ask for the relay.
     fn needs_relay(&self) -> bool {
-        self.router.home().is_some() || self.is_mixed
+        self.router.home().is_some() || self.is_mixed || self.layout.is_some()
     }
 }
 
@@ -126,6 +128,7 @@ impl ClusterClient {
         let state = State {
             router: Router::new(seeds.clone()),
             is_mixed: false,
+            layout: None,
             replicas: Replicas::default(),
             replicas_at: None,
             refresh_at: None,
@@ -317,7 +320,7 @@ impl ClusterClient {
     }
 
     /// Runs one command to its end. `slot` is the slot of its keys, `None` for one that any node answers.
-    /// In an unsharded database, the database's slot takes its place. Returns also who answered.
+    /// In an unsharded or partly sharded database, the slot that has those keys takes its place. Returns also who answered.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -343,6 +346,7 @@ impl ClusterClient {
         args: &[&[u8]],
     ) -> Result<(Address, Reply), ClientError> {
         let dice = self.shared.dice.fetch_add(1, Ordering::Relaxed);
+        let slot = self.state().layout.and_then(|layout| database::slot_by_rules(layout, args)).or(slot);
         let call = Call { lane, retry, intent, slot, args, started: Instant::now(), dice };
         let mut operation = Operation::new(intent, retry, dice);
         let may_use_replicas = self.read_policy != ReadPolicy::Primary

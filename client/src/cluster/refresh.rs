@@ -252,12 +252,12 @@ impl ClusterClient {
     fn learn(&self, map: Map) {
         let mut state = self.state_mut();
         let needed_relay = state.needs_relay();
-        let State { router, is_mixed, replicas, replicas_at, refresh_at, .. } = &mut *state;
+        let State { router, is_mixed, layout, replicas, replicas_at, refresh_at, .. } = &mut *state;
         let fetched = match map {
             Map::Single(address) => {
                 router.set_single(address);
                 router.set_home(None);
-                *is_mixed = false;
+                (*is_mixed, *layout) = (false, None);
                 *refresh_at = None;
                 Some(Replicas::default())
             }
@@ -267,6 +267,10 @@ impl ClusterClient {
                 match mode {
                     Mode::Unknown => {}
                     Mode::Sharded | Mode::Mixed => router.set_home(None),
+                    Mode::PartlySharded(_) => {
+                        router.set_home(None);
+                        self.shared.tracks_home.store(true, Ordering::Release);
+                    }
                     Mode::Unsharded(home) => {
                         router.set_home(Some(home));
                         self.shared.tracks_home.store(true, Ordering::Release);
@@ -274,8 +278,9 @@ impl ClusterClient {
                 }
                 if !matches!(mode, Mode::Unknown) {
                     *is_mixed = matches!(mode, Mode::Mixed);
+                    *layout = if let Mode::PartlySharded(database) = mode { Some(database) } else { None };
                 }
-                let is_relayed = is_standalone || router.home().is_some() || *is_mixed;
+                let is_relayed = is_standalone || router.home().is_some() || *is_mixed || layout.is_some();
                 *refresh_at =
                     Some(Instant::now() + if is_relayed { RELAYED_MAP_AGE_MAX } else { MAP_AGE_MAX });
                 replicas

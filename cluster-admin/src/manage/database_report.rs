@@ -1,6 +1,7 @@
 //! The databases in a status or a plan, and how `status` and the commands that move slots show them.
 
 use carousel_protocol::admin::DownRange;
+use carousel_protocol::prefixes::Rule;
 use serde::{Deserialize, Serialize};
 
 use crate::human;
@@ -26,6 +27,8 @@ pub struct DatabaseReports(Vec<DatabaseReport>);
 struct DatabaseReport {
     number: u16,
     slot: Option<u16>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    rule: Option<Rule>,
     is_used: bool,
     state: String,
     nodes: Vec<String>,
@@ -87,7 +90,7 @@ impl DatabaseReports {
 
     /// Whether no database is sharded. Numbers of slots then say nothing about the keys.
     pub fn are_all_unsharded(&self) -> bool {
-        !self.is_empty() && self.0.iter().all(|one| one.slot.is_some())
+        !self.is_empty() && self.0.iter().all(|one| one.slot.is_some() && one.rule.is_none())
     }
 
     /// The unsharded database in use that has its keys in `slot`.
@@ -106,10 +109,22 @@ impl DatabaseReports {
         } else {
             ("the cluster is sharded", "unsharded")
         };
-        match named(self.0.iter().filter(|one| one.slot.is_some() != is_standalone)) {
-            Some(names) => format!("{line}; {other}: {names}"),
-            None => line.into(),
-        }
+        let others =
+            named(self.0.iter().filter(|one| one.slot.is_some() != is_standalone && one.rule.is_none()));
+        let partly = self.0.iter().filter_map(|one| {
+            Some(format!("partly sharded: database {} ({})", one.number, one.rule.as_ref()?))
+        });
+        [line.into()]
+            .into_iter()
+            .chain(others.map(|names| format!("{other}: {names}")))
+            .chain(partly)
+            .collect::<Vec<_>>()
+            .join("; ")
+    }
+
+    /// The numbers of the partly sharded databases.
+    pub fn partly_sharded(&self) -> Vec<u16> {
+        self.0.iter().filter(|one| one.rule.is_some()).map(|one| one.number).collect()
     }
 
     /// How many databases are down, for a headline.

@@ -175,7 +175,7 @@ async fn announce_standalone(target: &Target, args: &CreateArgs) -> Result<()> {
         let keys = keys_by_database(&info).iter().map(|(_, keys)| keys).sum();
         let bytes = info_field(&info, "used_memory_dataset").and_then(|bytes| bytes.parse().ok());
         if keys > 0 && info_field(&info, "carousel_cluster_id").is_none() {
-            format.text(format!("{node} has {}", database::expected_time(keys, bytes.unwrap_or(0), true)));
+            format.text(format!("{node} has {}", database::change::expected_time(keys, bytes.unwrap_or(0))));
         }
     }
     Ok(())
@@ -201,14 +201,17 @@ pub async fn create_cluster(target: &Target, args: &CreateArgs) -> Result<Create
     }
     let options = copies::words(&[("REPLICAS", args.replicas), ("WRITE-QUORUM", args.write_quorum)]);
     let (mut words, timeout) = match args.standalone {
-        true => (vec!["CREATE", "STANDALONE"], database::CHANGE_TIMEOUT),
+        true => (vec!["CREATE", "STANDALONE"], database::change::CHANGE_TIMEOUT),
         false => (vec!["CREATE"], TIMEOUT),
     };
     words.extend(options.iter().map(String::as_str));
     words.extend(nodes.iter().map(Address::as_str));
     let first = target.at(nodes[0].clone());
     match args.standalone {
-        true => database::with_progress(&first, Format::of(args.json), first.carousel(&words, timeout)).await,
+        true => {
+            database::change::with_progress(&first, Format::of(args.json), first.carousel(&words, timeout))
+                .await
+        }
         false => first.carousel(&words, timeout).await,
     }
 }

@@ -1,10 +1,13 @@
 //! `mode`: whether the cluster is standalone or sharded.
 
 use anyhow::Result;
+use carousel_protocol::prefixes::Rule;
 use clap::{Args, ValueEnum};
 
 use crate::connect::ask::Target;
-use crate::manage::database::{announce, change, list};
+use crate::manage::database::change::{ChangeArgs, Changed, change};
+use crate::manage::database::prefixes::AllAdvice;
+use crate::manage::database::{list, mode_of};
 use crate::{Format, Verdict};
 
 /// What works on a lone node or in a sharded cluster, and not in a standalone one.
@@ -15,6 +18,7 @@ const LOST_IN_SHARDED: &str = "in a sharded cluster the client port answers MOVE
 
 /// `mode`.
 #[derive(Debug, Args)]
+#[command(mut_arg("dry_run", |arg| arg.requires("mode")), mut_arg("evict", |arg| arg.requires("mode")))]
 #[command(after_help = "\
 Examples:
   cluster-admin mode
@@ -27,13 +31,8 @@ pub struct ModeArgs {
     /// The mode to switch to
     mode: Option<Mode>,
 
-    /// Only check that the switch can begin, and say how much memory and time it takes
-    #[arg(long, requires = "mode")]
-    dry_run: bool,
-
-    /// Let a full cache evict keys to make room for each piece
-    #[arg(long, requires = "mode")]
-    evict: bool,
+    #[command(flatten)]
+    change: ChangeArgs,
 
     /// One JSON document, for programs
     #[arg(long)]
@@ -51,24 +50,25 @@ enum Mode {
 /// `cluster-admin mode`.
 pub async fn run(target: &Target, args: &ModeArgs) -> Result<Verdict> {
     let format = Format::of(args.json);
-    let mut all = list(target).await?;
+    let mut changed = Changed { all: list(target).await?, advice: AllAdvice::default() };
     if let Some(mode) = args.mode {
-        let is_standalone = mode == Mode::Standalone;
-        let (word, lost) =
-            if is_standalone { ("STANDALONE", LOST_IN_STANDALONE) } else { ("SHARDED", LOST_IN_SHARDED) };
-        if is_standalone != all.is_standalone {
+        let (word, lost, rule) = match mode {
+            Mode::Standalone => ("STANDALONE", LOST_IN_STANDALONE, Rule::NONE),
+            Mode::Sharded => ("SHARDED", LOST_IN_SHARDED, Rule::ALL),
+        };
+        if (mode == Mode::Standalone) != changed.all.is_standalone {
             format.text(lost);
         }
-        announce(&all, |one| one.slot.is_some() != is_standalone, format);
-        let mut words = vec![word.into()];
-        words.extend(args.evict.then(|| "EVICT".into()));
-        all = change(target, &words, args.dry_run, format).await?;
+        changed = change(target, &[word.into()], (|_| true, &rule), &args.change, format).await?;
     }
+    let all = &changed.all;
     format.text(if all.is_standalone { "the cluster is standalone" } else { "the cluster is sharded" });
-    for one in all.databases.iter().filter(|one| one.slot.is_some() != all.is_standalone) {
-        format.text(format!("database {} is {}", one.number, one.mode));
+    for one in
+        all.databases.iter().filter(|one| one.slot.is_some() != all.is_standalone || one.rule.is_some())
+    {
+        format.text(format!("database {} is {}", one.number, mode_of(one)));
     }
     format.notes(&all.notes);
-    format.json(&all)?;
+    format.json(&changed)?;
     Ok(Verdict::Good)
 }

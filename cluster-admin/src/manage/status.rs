@@ -10,6 +10,7 @@ use comfy_table::Table;
 
 use crate::connect::ask::Target;
 use crate::manage::bandwidth::Rate;
+use crate::manage::database::prefixes::{sizes_line, summaries};
 use crate::manage::database_report::{DatabaseReports, WithDatabases};
 use crate::manage::follow::Follower;
 use crate::manage::wait;
@@ -47,6 +48,15 @@ pub async fn run(target: &Target, args: &StatusArgs) -> Result<Verdict> {
         say(serde_json::to_string_pretty(&all)?);
     } else {
         say(show(health, databases, &target.node));
+        let partly_sharded = databases.partly_sharded();
+        if !partly_sharded.is_empty() {
+            // The user may lack the right to see the names of keys.
+            let all = summaries(target, &[]).await.unwrap_or_default();
+            all.iter()
+                .filter(|one| partly_sharded.contains(&one.number))
+                .filter_map(sizes_line)
+                .for_each(say);
+        }
         if let Some(pace) = &health.move_pace {
             say(show_pace(pace));
         }

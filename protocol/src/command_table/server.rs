@@ -283,6 +283,10 @@ const CAROUSEL: &[SubcommandSpec] = &[
         .docs("0.1.0", "Returns the busiest and largest keys and slots of the cluster."),
     subcommand("DATABASE", AtLeast(2), Place::Control, ADMIN)
         .docs("0.1.0", "Lists the databases, or changes their mode or the cluster's."),
+    subcommand("PREFIXES", AtLeast(2), Place::Control, ADMIN).docs(
+        "0.5.0",
+        "Returns the sizes of the key prefixes of unsharded databases, and how they are used together.",
+    ),
     subcommand("SETTINGS", AtLeast(2), Place::Control, ADMIN)
         .docs("0.1.0", "Changes or returns the settings that the cluster stores for all nodes."),
     subcommand("FEED", AtLeast(2), Place::Control, ADMIN)

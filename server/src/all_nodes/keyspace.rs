@@ -5,12 +5,13 @@ use std::collections::BTreeMap;
 
 use carousel_cluster::SlotMask;
 use carousel_commands::{
-    CommandError, draw, is_flush, parse_cluster_cursor, scan_cursor_home, scan_cursor_slot, slot_cursor,
+    CommandError, RuledCursor, draw, is_flush, parse_cluster_cursor, scan_cursor_home, scan_cursor_slot,
+    slot_cursor,
 };
+use carousel_protocol::SlotId;
 use carousel_protocol::command_table::{CommandId, Merge};
 use carousel_protocol::resp::Version;
 use carousel_protocol::resp::number::parse_i64;
-use carousel_protocol::{SlotId, key_slot};
 use carousel_shard::command::OwnedCommand;
 use carousel_shard::merge::merge;
 use carousel_shard::receipts::Ticket;
@@ -166,8 +167,17 @@ impl Router {
         listed: &SlotMask,
     ) -> Result<Vec<u8>, String> {
         let argv = command.argv();
-        let mut cursor = parse_cluster_cursor(argv.get(1)).ok_or_else(|| CommandError::Cursor.to_string())?;
+        let ruled = command
+            .database
+            .rules()
+            .map(|_| RuledCursor::after(self.handle.node.map().state.databases.rule_switches));
+        let cursor =
+            ruled.map_or_else(|| parse_cluster_cursor(argv.get(1)), |ruled| ruled.parse(argv.get(1)));
+        let mut cursor = cursor.ok_or_else(|| CommandError::Cursor.to_string())?;
         let options: Vec<_> = argv.skip(2).iter().collect();
+        let text = cursor.to_string();
+        let args = [&[argv.get(0), text.as_bytes()], &options[..]].concat();
+        let command = &OwnedCommand::new(command.spec, command.database, &args);
         let count = options.chunks_exact(2).rfind(|option| option[0].eq_ignore_ascii_case(b"COUNT"));
         let count = count.and_then(|option| parse_i64(option[1])).unwrap_or(10) as usize;
         let (mut keys, mut visited_total, mut width) = (Vec::new(), 0, SCAN_SLOTS_FIRST);
@@ -198,9 +208,14 @@ impl Router {
             }
             // What other shards have found beyond the first stop is left to the next call.
             let last = stop.and_then(scan_cursor_slot).filter(|_| home.is_none());
-            keys.extend(found_keys.into_iter().filter(|key| last.is_none_or(|last| key_slot(key) <= last)));
+            keys.extend(
+                found_keys
+                    .into_iter()
+                    .filter(|key| last.is_none_or(|last| command.database.slot_of(key) <= last)),
+            );
             from = SlotId::new(end);
-            cursor = stop.or(from.map(slot_cursor)).unwrap_or(0);
+            cursor =
+                stop.or(from.map(slot_cursor)).map_or(0, |next| ruled.map_or(next, |ruled| ruled.mark(next)));
             if stop.is_some() || visited_total >= count || end == frontier {
                 break;
             }

@@ -275,7 +275,7 @@ impl Blocking<'_> {
 
     async fn relay(&mut self, has_tried: bool) -> Result<Stepped, Unserved> {
         let (connection, command) = (self.connection, self.command);
-        let (slot, is_unsharded) = (command.only_slot(), command.database.home().is_some());
+        let (slot, is_unsharded) = (command.only_slot(), command.home().is_some());
         let (reach, traits) = match slot {
             Some(slot) => (Reach::Slot(slot), Traits::of(command.spec)),
             None => describe(&connection.handle, [seen(command)].into_iter(), &[]).map_err(Failure::error)?,

@@ -47,7 +47,7 @@ fn parts(command: &OwnedCommand) -> Vec<(SlotId, OwnedCommand)> {
     let (argv, (awaited, by_slot)) = (command.argv(), awaited_by_slot(command));
     let part = |own: &[usize]| match is_move(command.spec) {
         // In an unsharded database, commands on the destination wait for the offer too.
-        true if command.database.home().is_some() => command.clone(),
+        true if command.home().is_some() => command.clone(),
         true => like(command, &[b"BLPOP", argv.get(1), b"0"]),
         false => {
             let args = with_keys_at(command.spec, argv, &awaited, own);

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use carousel_cluster::SlotMask;
+use carousel_commands::slots_of_keys;
 use carousel_protocol::command_table::{CommandId, CommandSpec, Flags};
 use carousel_protocol::resp::Argv;
 use carousel_protocol::{ShardId, SlotId};
@@ -12,7 +13,6 @@ use carousel_shard::Refusal;
 use super::serve::Connection;
 use crate::execute::script::Program;
 use crate::plan::{Plan, Relayed, View, is_script, route};
-use crate::transaction::footprint::key_slots;
 use crate::worker::ShardHandle;
 
 pub(crate) const READ_ONLY: &str = "READONLY You can't write against a read only replica.";
@@ -63,7 +63,7 @@ impl Connection {
 
     /// With `replica-read-only no`, the port takes a write if this node is the primary of all its keys.
     fn takes_write(&self, spec: &CommandSpec, argv: Argv<'_>) -> bool {
-        let mut slots = key_slots(spec, argv).map(|slot| self.database.place(slot)).peekable();
+        let mut slots = slots_of_keys(spec, argv, self.database).peekable();
         !self.handle.node.settings().replica_read_only
             && slots.peek().is_some()
             && slots.all(|slot| self.is_primary_of(slot))

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use carousel_admin::{replicas_acknowledging, replicas_wanted};
 use carousel_cluster::config::Feature;
-use carousel_protocol::command_table::coordination::Batch;
+use carousel_commands::batch_keys;
 use carousel_protocol::command_table::{CommandId, CommandSpec};
 use carousel_protocol::resp::Argv;
 use carousel_protocol::{ShardId, SlotId};
@@ -23,7 +23,6 @@ use crate::execute::session::syncs_always;
 use crate::execute::{Failure, error_reply, reply_of};
 use crate::plan::may_write;
 use crate::relay::{Copies, QuorumCheck, ReplicaPolls};
-use crate::transaction::footprint::key_slots;
 use crate::worker::{ShardHandle, WrittenSlots};
 
 /// Waits until `wanted` replicas have the slots' current data, on disk if `synced`. Stops early if a slot changes its
@@ -102,16 +101,10 @@ impl Connection {
             QuorumCheck::begin(&self.router, self.session.write_quorum.filter(|_| may_write(command.spec)));
         let reply = execution.await;
         let Some(check) = check.filter(|_| !reply.starts_with(b"-")) else { return reply };
-        let mut slots = match command.database.home() {
-            Some(home) if command.spec.id != CommandId::FlushAll => vec![home],
-            _ => key_slots(command.spec, command.argv()).collect(),
-        };
-        if command.spec.id == CommandId::CoExec
-            && let Ok(batch) = Batch::parse(command.argv())
-        {
-            slots.extend(batch.commands.iter().flat_map(|(spec, argv)| key_slots(spec, *argv)));
+        let mut slots = if command.spec.id == CommandId::FlushAll { Vec::new() } else { command.slots() };
+        if command.spec.id == CommandId::CoExec {
+            slots.extend(batch_keys(command.argv()).iter().map(|key| command.database.slot_of(key)));
         }
-        slots.iter_mut().for_each(|slot| *slot = command.database.place(*slot));
         if slots.is_empty() {
             slots.extend(SlotId::all());
         }

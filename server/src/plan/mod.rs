@@ -7,7 +7,8 @@ use carousel_acl::Account;
 use carousel_commands::data::exec::named_destination;
 use carousel_commands::subcommand::wrong_subcommand;
 use carousel_commands::{
-    cluster_scan_has_slot, looks_up_keys, may_block, parse_scan_cursor, scan_cursor_shard, spans_slots,
+    batch_keys, cluster_scan_has_slot, home_of, looks_up_keys, may_block, parse_scan_cursor,
+    scan_cursor_shard, slots_of_keys, spans_slots,
 };
 use carousel_protocol::command_table::{CommandId, CommandSpec, Flags, Group, KeyOption, Merge, Place};
 use carousel_protocol::resp::Argv;
@@ -42,7 +43,7 @@ pub(crate) enum Plan {
     Blocking(Target),
     /// `COPY` or `RENAME`. A big value is copied in steps, under locks.
     Copy(Target),
-    /// A `CO.EXEC ... ANYSLOT` over several slots, with its first one.
+    /// A `CO.EXEC` over several slots, with that of its session.
     AnySlot(SlotId),
     /// A read that each shard answers by itself, without locks.
     EachShard(Target),
@@ -86,7 +87,7 @@ pub(crate) enum Rejection {
     /// The user lacks a command, key, channel or database: see [`carousel_acl::Denial`].
     NoPermission,
     CrossSlot,
-    /// Its database is unsharded or mixed, and its client does not relay.
+    /// Its database is not sharded, and its client does not relay.
     Unsharded,
 }
 
@@ -127,16 +128,16 @@ pub(crate) fn is_permitted(limits: Option<Limits<'_>>, spec: &CommandSpec, argv:
     limits.is_none_or(|limits| limits.account.user.check(spec, argv, limits.database).is_ok())
 }
 
-/// The plan of a command on keys of an unsharded database. It is a request on one slot, even if it names no key.
+/// The plan of a command that uses only the home of its database. It is a request on one slot, even if it names no key.
 #[inline]
-fn route_unsharded(
+fn route_in_home(
     spec: &'static CommandSpec,
     argv: Argv<'_>,
     database: Database,
     view: &View,
 ) -> Option<Plan> {
     use CommandId::{ClusterScan, DbSize, Debug, FlushDb, Keys, RandomKey, Scan};
-    let home = database.home()?;
+    let home = home_of(spec, argv, database)?;
     let target = Target::One(view.owner(home), Scope::Slot, home);
     match (spec.place_for(argv), spec.id) {
         _ if is_script(spec) => Some(Plan::Script(Some(home))),
@@ -149,14 +150,21 @@ fn route_unsharded(
     }
 }
 
-/// Makes the plan of a sharded database one for a mixed database, where the keys of many slots are in the home.
-#[cold]
+/// Makes the plan of a sharded database one for a mixed or partly sharded database, where the keys of many slots are in the home.
+#[inline(never)]
 fn place(plan: Plan, spec: &'static CommandSpec, argv: Argv<'_>, database: Database, view: &View) -> Plan {
-    let mut slots = spec.key_indices(argv).map(|index| database.slot_of(argv.get(index)));
-    let Some(slot) = slots.next().filter(|_| database.mixed().is_some() && spec.id != CommandId::ClusterScan)
+    let mut slots = slots_of_keys(spec, argv, database);
+    let Some(slot) = slots.next().filter(|_| database.home().is_none() && spec.id != CommandId::ClusterScan)
     else {
         return plan;
     };
+    if spec.id == CommandId::CoExec && database.rules().is_some() {
+        // A rule parts keys of one hash tag, so a batch needs no `ANYSLOT` to use several slots.
+        return match batch_keys(argv).iter().all(|key| database.slot_of(key) == slot) {
+            true => Plan::Data(Target::One(view.owner(slot), Scope::Slot, slot)),
+            false => Plan::AnySlot(slot),
+        };
+    }
     let is_one_slot = slots.all(|other| other == slot) && !reads_unnamed_keys(spec, argv);
     let target = if is_one_slot { Target::One(view.owner(slot), Scope::Slot, slot) } else { Target::Several };
     match plan {
@@ -179,7 +187,7 @@ pub(crate) fn route(
 ) -> Plan {
     let here = match caller.database.is_sharded() {
         true => route_sharded(spec, argv, slot, caller.only_shard, view),
-        false => route_unsharded(spec, argv, caller.database, view).unwrap_or_else(|| {
+        false => route_in_home(spec, argv, caller.database, view).unwrap_or_else(|| {
             place(route_sharded(spec, argv, slot, caller.only_shard, view), spec, argv, caller.database, view)
         }),
     };
@@ -193,7 +201,7 @@ pub(crate) fn route(
     }
 }
 
-/// The plan of a command on keys of an unsharded or mixed database, for a client that does not relay. Only one that `forwards`, after
+/// The plan of a command on keys of a database that is not sharded, for a client that does not relay. Only one that `forwards`, after
 /// `CLIENT FORWARD ON`, can use those keys.
 #[cold]
 pub(crate) fn route_forwarded(
@@ -204,6 +212,11 @@ pub(crate) fn route_forwarded(
 ) -> Plan {
     match route(spec, argv, slot, caller, view) {
         Plan::Data(Target::One(_, Scope::Slot, slot)) if forwards => Plan::Relayed(Relayed::Slot(slot)),
+        Plan::EachShard(_) | Plan::Data(Target::All | Target::One(_, Scope::Shard, _))
+            if forwards && caller.database.rules().is_some() =>
+        {
+            Plan::Relayed(Relayed::AllKeys)
+        }
         _ => Plan::Reject(Rejection::Unsharded),
     }
 }

@@ -3,7 +3,7 @@
 use carousel_protocol::admin::is_cluster_wide_setting;
 use carousel_protocol::command_table::{CommandId, CommandSpec, Place};
 use carousel_protocol::resp::Argv;
-use carousel_protocol::{Database, SlotId, key_slot};
+use carousel_protocol::{Database, SlotId};
 use carousel_shard::command::Scope;
 
 use super::{Plan, Target, reads_unnamed_keys};
@@ -19,7 +19,7 @@ pub(crate) enum Relayed {
     Atomic,
     /// A command that may wait for a key.
     Blocking,
-    /// A `CO.EXEC ... ANYSLOT` over several slots.
+    /// A `CO.EXEC` over several slots.
     Batch,
     /// A command on all keys.
     AllKeys,
@@ -48,7 +48,8 @@ pub(super) fn route(
     match plan {
         Plan::Data(Target::One(_, Scope::Slot, slot))
             if spec.id != CommandId::ClusterScan
-                && (spec.keys.is_one() && spec.id != CommandId::SortRo || database.home().is_some()) =>
+                && (spec.keys.is_one() && spec.id != CommandId::SortRo
+                    || database.lasting_home() == Some(slot)) =>
         {
             Some(Relayed::Slot(slot))
         }
@@ -75,12 +76,13 @@ fn route_other(
             Relayed::Nodes
         }
         CommandId::Client if is("TRACKING") && argv.get(2).eq_ignore_ascii_case(b"ON") => Relayed::Track,
-        CommandId::Debug if spec.place_for(argv) == Place::Slot => one_slot(argv.skip(2).iter()).map_or(
-            Relayed::Refused(carousel_shard::sharding_error!(
-                "ERR in a sharded database, DEBUG takes the keys of one slot"
-            )),
-            |slot| Relayed::Slot(database.place(slot)),
-        ),
+        CommandId::Debug if spec.place_for(argv) == Place::Slot => one_slot(argv.skip(2).iter(), database)
+            .map_or(
+                Relayed::Refused(carousel_shard::sharding_error!(
+                    "ERR in a sharded database, DEBUG takes the keys of one slot"
+                )),
+                Relayed::Slot,
+            ),
         CommandId::Publish | CommandId::SPublish => Relayed::Publish,
         CommandId::PubSub if !is("HELP") => Relayed::Nodes,
         CommandId::Script if is("LOAD") || is("FLUSH") || is("KILL") => Relayed::Nodes,
@@ -110,7 +112,7 @@ fn route_other(
     })
 }
 
-fn one_slot<'a>(keys: impl Iterator<Item = &'a [u8]>) -> Option<SlotId> {
-    let mut slots = keys.map(key_slot);
+fn one_slot<'a>(keys: impl Iterator<Item = &'a [u8]>, database: Database) -> Option<SlotId> {
+    let mut slots = keys.map(|key| database.slot_of(key));
     slots.next().filter(|first| slots.all(|slot| slot == *first))
 }

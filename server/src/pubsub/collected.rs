@@ -42,7 +42,7 @@ impl Context {
         let map = node.map();
         let receivers = node.pubsub.receivers_in_cluster(message_of(&command), &map.unreachable);
         ReplyWriter::new(out, self.caller.version).integer(receivers as i64);
-        let is_ordered = command.database.home().is_some()
+        let is_ordered = command.database.lasting_home().is_some()
             && self.handle.has_other_members()
             && map.state.supports(Feature::OneServer)
             && self.messages.bytes < COLLECTED_BYTES_MAX;

@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use carousel_node::clients::pubsub::{Outbox, Part, PublicationId};
@@ -21,7 +22,7 @@ use carousel_runtime::{LocalNotify, clock, current, when_woken};
 use carousel_shard::command::OwnedCommand;
 use futures::FutureExt as _;
 use futures::channel::oneshot;
-use futures::future::{Either, select};
+use futures::future::{maybe_done, select};
 
 use super::collected::message_of;
 use crate::execute::observe::{Observer, seen};
@@ -86,6 +87,9 @@ impl Router {
         if !routes.has_messages_on_links {
             return legacy::send_messages(self, (id, commands), count, done);
         }
+        if routes.members_down > 0 {
+            node.pubsub.dropped.fetch_add((routes.members_down * commands.len()) as u64, Ordering::Relaxed);
+        }
         let tally = Rc::new(Tally { count: count.into(), done: Some(done) });
         for peer in routes.others.iter().filter_map(|target| self.peer(target.node?)) {
             if node.forward_request(&peer.outbox, id, messages.clone()) {
@@ -120,18 +124,23 @@ impl Router {
     }
 
     async fn send_chunks(&self, node: NodeId, thread: Option<ShardId>, peer: &Peer) {
-        let (handle, outbox, mut open) = (&self.handle, &peer.outbox, VecDeque::new());
+        let (handle, outbox) = (&self.handle, &peer.outbox);
         let send = |mut part: Part| {
             let shards = handle.node.map().member(node).map_or(1, |member| member.spec.shards);
             let target = Target { node: Some(node), shard: ShardId(handle.id.0 % shards) };
             part.note_attempt(handle.recent_ns());
-            let response = Box::pin(self.call(target, Call::Messages(thread, part.chunk.clone())));
+            let response =
+                Box::pin(maybe_done(self.call(target, Call::Messages(thread, part.chunk.clone()))));
             (part, response)
         };
+        let mut open = VecDeque::from_iter(outbox.next_part().map(send));
         while !outbox.is_closed() {
-            open.extend(
-                std::iter::from_fn(|| outbox.next_part()).take(OPEN_CHUNKS_MAX - open.len()).map(send),
-            );
+            // If the oldest has failed, a new chunk would overtake it on the next link.
+            if open.front_mut().is_none_or(|(_, response)| response.now_or_never().is_none()) {
+                open.extend(
+                    std::iter::from_fn(|| outbox.next_part()).take(OPEN_CHUNKS_MAX - open.len()).map(send),
+                );
+            }
             let Some((_, response)) = open.front_mut() else {
                 peer.since.set(None);
                 outbox.changed().await;
@@ -141,9 +150,8 @@ impl Router {
                 peer.since.set(Some(handle.since_now()));
                 peer.is_due.set();
             }
-            let Either::Left((response, _)) = select(response, pin!(outbox.changed())).await else {
-                continue;
-            };
+            select(response.as_mut(), pin!(outbox.changed())).await;
+            let Some(response) = response.as_mut().take_output() else { continue };
             // The later chunks were on the same link.
             if response.is_err() && open[0].0.is_worth_repeating(handle.now().mono_ns) {
                 open = open.into_iter().map(|(part, _)| send(part)).collect();

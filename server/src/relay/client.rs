@@ -94,7 +94,7 @@ impl Connection {
     /// A `PUBLISH` behind a request that publishes at the primary goes the same way. Otherwise each would wait for the other's reply.
     fn describe_message(&self) -> (Reach, Traits) {
         match self.with_relay(|relay| relay.publishing) {
-            Some((_, slot)) if self.database.home() == Some(slot) && self.primaries_publish() => {
+            Some((_, slot)) if self.database.lasting_home() == Some(slot) && self.primaries_publish() => {
                 (Reach::Slot(slot), Traits::default().with_message())
             }
             _ => (Reach::Message, Traits::default()),
@@ -278,6 +278,10 @@ impl Connection {
             }
             Plan::Relayed(Relayed::AllKeys) => {
                 let slots = self.listed_slots(command.spec.id);
+                // After `CLIENT FORWARD ON`, the command has no layout yet.
+                let routed = (!self.session.relays())
+                    .then(|| OwnedCommand::of(command.spec, self.database, command.argv()));
+                let command = routed.as_ref().unwrap_or(command);
                 return self
                     .with_write_quorum(
                         command,

@@ -9,6 +9,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use carousel_commands::DirtyFlag;
+use carousel_commands::{home_of, slots_of_keys};
 use carousel_node::clients::Client;
 use carousel_protocol::command_table::{CommandId, Place};
 use carousel_protocol::resp::Version;
@@ -39,7 +40,6 @@ use crate::execute::script::Program;
 use crate::execute::{error_reply, script};
 use crate::plan::{is_publish, is_script, reads_unnamed_keys};
 use crate::transaction::across::{IsGone, RelayedWatch};
-use crate::transaction::footprint::key_slots;
 use crate::worker::{ShardHandle, Since};
 
 /// What a request uses, and how it is ordered. `commands` are data commands, queries and scripts. `watched` has the slots of watched keys.
@@ -53,18 +53,18 @@ pub(crate) fn describe<'a>(
 ) -> Result<(Reach, Traits), Cow<'static, str>> {
     let (mut slots, mut traits) = (watched.to_vec(), Traits::default());
     let (mut names_all_keys, mut has_script) = (true, false);
-    // The slots that the keys in mixed databases would have in sharded ones.
-    let mut natural_slots = Vec::new();
+    // The slots that the keys in changing databases have once all that move are spread.
+    let mut spread_slots = Vec::new();
     for (spec, argv, database) in commands {
-        let before = slots.len();
-        if database.mixed().is_some() {
-            natural_slots.extend(key_slots(spec, argv));
+        let (before, home) = (slots.len(), home_of(spec, argv, database));
+        if let Some((home, 1.., rules)) = database.layout() {
+            spread_slots.extend(slots_of_keys(spec, argv, database.with_rules(home, SlotId::COUNT, rules)));
         }
-        match database.home() {
+        match home {
             Some(home) => slots.push(home),
-            None => slots.extend(key_slots(spec, argv).map(|slot| database.place(slot))),
+            None => slots.extend(slots_of_keys(spec, argv, database)),
         }
-        names_all_keys &= database.home().is_some() || !reads_unnamed_keys(spec, argv);
+        names_all_keys &= home.is_some() || !reads_unnamed_keys(spec, argv);
         names_all_keys &= !crosses_databases(handle, (spec, argv, database));
         traits.add(spec);
         if is_script(spec) {
@@ -73,7 +73,7 @@ pub(crate) fn describe<'a>(
             traits.needs_sources |= matches!(spec.id, CommandId::EvalSha | CommandId::EvalShaRo);
             let Mentions { pushes, publishes, other_keys, late_database, .. } = program.mentions(argv);
             // At its primary, a script could not start again once it has written.
-            let may_be_too_late = late_database && !program.is_read_only && database.home().is_some();
+            let may_be_too_late = late_database && !program.is_read_only && home.is_some();
             names_all_keys &= !(may_be_too_late && admit_several(handle).is_ok());
             traits.may_widen |= other_keys && database.home().is_none();
             if !program.is_read_only {
@@ -87,8 +87,8 @@ pub(crate) fn describe<'a>(
             }
         }
     }
-    if has_script && let [first, others @ ..] = &natural_slots[..] {
-        // In the home of a mixed database, a script could meet a key that has left, after a write. On copies, it finds any key.
+    if has_script && let [first, others @ ..] = &spread_slots[..] {
+        // In the home of a changing database, a script could meet a key that has left, after a write. On copies, it finds any key.
         names_all_keys &= watched.is_empty() && others.iter().all(|slot| slot == first);
     }
     slots.dedup();

@@ -17,7 +17,7 @@ use carousel_shard::slot::Serve;
 use futures::future::{LocalBoxFuture, join_all};
 
 use super::indexing::SearchHost;
-use super::{Asked, Primaries, Reader, Source, deadline_ns, execute_task, is_query, writer};
+use super::{Asked, Primaries, Reader, Source, deadline_ns, execute_task, home_of_index, is_query, writer};
 use crate::execute::attempt::admit_relayed;
 use crate::execute::reply_of;
 use crate::relay::message::{Call, Response, Search};
@@ -138,7 +138,8 @@ impl Router {
         (index, command, until_ns): Asked<'_>,
         task: Task,
     ) -> Result<Vec<Part>, Error> {
-        let mut open = command.database.home().map_or_else(SlotMask::all, |home| SlotMask::from_iter([home]));
+        let mut open = home_of_index(index, command.database)
+            .map_or_else(SlotMask::all, |home| SlotMask::from_iter([home]));
         let (mut parts, mut retries, mut reason) = (Vec::new(), None, String::new());
         loop {
             let (routes, timeout_ns) = (self.routes(), until_ns.saturating_sub(self.handle.now().mono_ns));
@@ -199,7 +200,7 @@ pub(crate) async fn serve(handle: &Rc<ShardHandle>, search: Search) -> Response 
     // Transactions that follow each other leave their slot free only for moments, which a repeated call would miss.
     let is_locked =
         |slot| handle.owner(slot) == handle.id && handle.enter_own().core.serve(slot) == Serve::Locked;
-    while command.database.home().is_some_and(is_locked)
+    while command.database.lasting_home().is_some_and(is_locked)
         && handle.now().mono_ns < now.mono_ns + timeout_ns.min(WAIT_NS_MAX)
     {
         handle.await_news_of(handle.id);

@@ -29,7 +29,7 @@ const ON_COPIES: &str =
 pub(crate) fn may_search(handle: &ShardHandle, (spec, argv, database): Seen<'_>) -> bool {
     is_query(spec)
         || is_script(spec)
-            && database.home().is_some()
+            && database.lasting_home().is_some()
             && !handle.node.search.catalog.load().definitions().is_empty()
             && Program::find(handle, spec, argv).is_ok_and(|program| program.may_search(argv))
 }
@@ -58,7 +58,7 @@ pub(crate) async fn begin_with_indexes(
 impl Context {
     /// The reply to a [query](super::is_query). A transaction on stored keys must have the slot of the command's database.
     pub(crate) async fn query(&mut self, command: OwnedCommand, is_in_script: bool) -> Vec<u8> {
-        let Some(slot) = command.database.home() else { return error_reply(NOT_UNSHARDED) };
+        let Some(slot) = command.database.lasting_home() else { return error_reply(NOT_UNSHARDED) };
         if let Keyspace::Copied(copies) = &mut self.keyspace {
             copies.workspace.refuse(ON_COPIES);
             return error_reply(ON_COPIES);

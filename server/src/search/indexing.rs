@@ -120,10 +120,11 @@ impl Host for SearchHost<'_> {
     fn strays(&self, database: Database) -> Option<(Database, SlotMask)> {
         let shard = self.handle.enter_own();
         let modes = &shard.core.tables.modes;
-        let slots = match modes.split_of(database) {
+        let slots = match modes.division_of(database).map(|division| division.split) {
             Some(split) if split.has_strays_at_home() => SlotMask::from_iter([split.home]),
             Some(split) => split.piece().filter_map(SlotId::new).collect(),
             None if modes.is_frozen(database) && modes.route(database).is_sharded() => SlotMask::all(),
+            None if modes.route(database).rules().is_some() => SlotMask::default(),
             None => return None,
         };
         Some((modes.route(database), slots))

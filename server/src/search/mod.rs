@@ -15,9 +15,9 @@ use std::sync::Arc;
 use carousel_acl::{Context, Denial};
 use carousel_cluster::SlotMask;
 use carousel_cluster::config::Feature;
-use carousel_protocol::Database;
 use carousel_protocol::command_table::{CommandSpec, Flags, Group};
 use carousel_protocol::resp::{ReplyWriter, Version};
+use carousel_protocol::{Database, SlotId};
 use carousel_search::limits::QUERY_STEP_NS;
 use carousel_search::{Definition, Error, Pace, Part, Request, Task};
 use carousel_shard::command::{Caller, OwnedCommand};
@@ -58,12 +58,17 @@ pub(crate) fn is_query(spec: &CommandSpec) -> bool {
     spec.id.group() == Group::Search && spec.flags.contains(Flags::READONLY)
 }
 
+/// The database's home, if that has all keys which the index can have.
+fn home_of_index(index: &Definition, database: Database) -> Option<SlotId> {
+    database.lasting_home().filter(|_| index.prefixes.iter().all(|prefix| database.keeps_at_home(prefix)))
+}
+
 /// Whether a command is a query that a relayed transaction or script may run in this database.
 #[inline]
 pub(crate) fn may_query_in_transaction(handle: &ShardHandle, spec: &CommandSpec, database: Database) -> bool {
     is_query(spec) && {
         let state = &handle.node.map().state;
-        state.databases.route(database).home().is_some() && state.supports(Feature::OneServer)
+        state.databases.route(database).lasting_home().is_some() && state.supports(Feature::OneServer)
     }
 }
 
@@ -154,6 +159,11 @@ impl<'a> Reader<'a> {
             Source::Primaries(primaries) => primaries.ask(asked, task).await,
             Source::Transaction(held) => {
                 let (index, command, until_ns) = asked;
+                if home_of_index(index, command.database).is_none() {
+                    return Err(Error::Refused(
+                        "ERR A transaction or script cannot search an index that has spread keys".into(),
+                    ));
+                }
                 let slots = SlotMask::from_iter([held.slot]);
                 let host = self.host(until_ns);
                 let (part, _) = execute_task(self.handle, &host, (index, command), &slots, task).await?;
@@ -163,8 +173,8 @@ impl<'a> Reader<'a> {
     }
 
     /// Whether the parts come from several shards.
-    fn is_spread(&self, database: Database) -> bool {
-        database.home().is_none()
+    fn is_spread(&self, (index, command, _): Asked<'_>) -> bool {
+        home_of_index(index, command.database).is_none()
             && matches!(self.source, Source::Primaries(primaries) if primaries.are_several())
     }
 }

@@ -113,7 +113,7 @@ impl Reader<'_> {
         request: &Request,
         pace: &Pace<'_>,
     ) -> Result<(Task, Table), Error> {
-        let statistics = match self.is_spread(asked.1.database) && request.needs_statistics() {
+        let statistics = match self.is_spread(asked) && request.needs_statistics() {
             true => Some(Statistics::of(&self.ask(asked, Task::Count).await?)),
             false => None,
         };

@@ -6,7 +6,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use carousel_cluster::config::Feature;
-use carousel_commands::{KeyPlace, Now, awaited_keys, batch_reply_in, is_stream_read, reply_nothing};
+use carousel_commands::{
+    BatchEnd, KeyPlace, Now, awaited_keys, batch_reply_in, is_stream_read, reply_nothing,
+};
 use carousel_node::clients::pubsub::Forward;
 use carousel_protocol::SlotId;
 use carousel_protocol::command_table::CommandId;
@@ -299,13 +301,20 @@ impl Router {
         reply
     }
 
-    /// Executes a `CO.EXEC ... ANYSLOT`.
+    /// Executes a `CO.EXEC` on several slots.
     pub(crate) async fn execute_batch(self: &Rc<Self>, caller: Caller, request: &OwnedCommand) -> Vec<u8> {
         let outcome = match Transaction::of_batch(request) {
             Ok(transaction) => {
                 self.coordinate(&(caller, Observer::default()), transaction, None, 0).await.outcome
             }
             Err(text) => Outcome::Refused(text),
+        };
+        let outcome = match outcome {
+            // Without `ONCE`, no slot takes a revision for the batch.
+            Outcome::Executed(replies) => Outcome::Batch(
+                BatchEnd::Executed(&Vec::from_iter(replies.iter().map(Vec::as_slice))).reply(0),
+            ),
+            other => other,
         };
         reply_without_commands(outcome, caller.version)
     }
@@ -461,7 +470,7 @@ impl Router {
 
 /// The home of a transaction with scripts, if it has named and `used` no other slot.
 fn only_home(commands: &[OwnedCommand], watched: &[Check], used: &[SlotId]) -> Option<SlotId> {
-    let home = commands.iter().find(|command| is_script(command.spec))?.database.home()?;
+    let home = commands.iter().find(|command| is_script(command.spec))?.home()?;
     let named = commands.iter().flat_map(OwnedCommand::slots).chain(watched.iter().map(Check::slot));
     named.chain(used.iter().copied()).all(|slot| slot == home).then_some(home)
 }

@@ -10,6 +10,7 @@ use std::rc::Rc;
 
 use carousel_commands::data::exec::database_of;
 use carousel_commands::{Now, is_flush};
+use carousel_protocol::SlotId;
 use carousel_protocol::command_table::{CommandId, CommandSpec, Group};
 use carousel_protocol::resp::{Argv, Version};
 use carousel_relay::{Options, Reach, Traits};
@@ -113,7 +114,9 @@ impl Connection {
         let (reach, mut traits) =
             describe(&self.handle, on_keys(&parts).map(seen), &self.multi.relayed_slots())
                 .unwrap_or((Reach::Any, Traits { writes: true, ..Traits::default() }));
-        if matches!(reach, Reach::Slot(_)) && self.include_messages(&mut parts) {
+        if let Reach::Slot(slot) = reach
+            && self.include_messages(&mut parts, slot)
+        {
             traits = traits.with_message();
         }
         let has_sequel = !parts.iter().all(Part::is_on_keys);
@@ -184,8 +187,8 @@ impl Connection {
         }
     }
 
-    /// Makes the messages part of a transaction on one slot, if that is in one unsharded database. Returns whether it has.
-    fn include_messages(&self, parts: &mut [Part]) -> bool {
+    /// Makes the messages part of a transaction on one slot, if that is the home of its one database. Returns whether it has.
+    fn include_messages(&self, parts: &mut [Part], slot: SlotId) -> bool {
         let is_message = |part: &Part| matches!(part, Part::Later(_, Plan::Relayed(Relayed::Publish)));
         let Some(last) = parts.iter().rposition(is_message) else { return false };
         // These run after the commit, and a message must not overtake them.
@@ -200,7 +203,9 @@ impl Connection {
         };
         let watched = self.multi.watches().iter().map(|(_, database, _)| *database);
         let databases = || on_keys(parts).map(|command| command.database).chain(watched.clone());
-        let Some(database) = databases().next().filter(|first| first.home().is_some()) else { return false };
+        let Some(database) = databases().next().filter(|first| first.lasting_home() == Some(slot)) else {
+            return false;
+        };
         if databases().any(|other| other != database)
             || parts[..last].iter().any(comes_first)
             || !self.primaries_publish()
@@ -264,7 +269,7 @@ impl Connection {
                 {
                     reply = error_reply(&text)
                 }
-                Plan::Relayed(Relayed::Search) if database.home().is_none() => {
+                Plan::Relayed(Relayed::Search) if database.lasting_home().is_none() => {
                     reply = error_reply(NOT_UNSHARDED)
                 }
                 Plan::Relayed(Relayed::Slot(_) | Relayed::Atomic | Relayed::Blocking | Relayed::Search) => {

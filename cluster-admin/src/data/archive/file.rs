@@ -20,6 +20,8 @@ const MOMENT: u8 = 3;
 const END: u8 = 4;
 /// A kind of its own, so that an older version does not restore the strays.
 const MOMENT_IN_CHANGE: u8 = 5;
+/// A moment at which some database has prefixes, in a change or not.
+const MOMENT_WITH_RULES: u8 = 6;
 /// A frame begins with its checksum, its kind and its length.
 const FRAME_HEAD_BYTES: usize = 13;
 /// A frame of changes is written when it has this many bytes.
@@ -79,7 +81,12 @@ impl Writer {
     pub(super) fn add_moment(&mut self, moment: &Moment) -> Result<()> {
         self.write_changes()?;
         let changed = Some(&moment.definitions).filter(|new| Some(*new) != self.definitions.as_ref());
+        let rules = &moment.definitions.rules;
         match &moment.change {
+            change if !rules.is_empty() => self.write_frame(
+                MOMENT_WITH_RULES,
+                &postcard::to_stdvec(&(moment.unix_ms, changed, change, rules))?,
+            )?,
             None => self.write_frame(MOMENT, &postcard::to_stdvec(&(moment.unix_ms, changed))?)?,
             Some(change) => {
                 self.write_frame(MOMENT_IN_CHANGE, &postcard::to_stdvec(&(moment.unix_ms, changed, change))?)?
@@ -184,13 +191,20 @@ impl Reader {
                         }
                     }
                 }
-                MOMENT | MOMENT_IN_CHANGE => {
+                MOMENT | MOMENT_IN_CHANGE | MOMENT_WITH_RULES => {
                     let ((unix_ms, changed), rest): ((u64, Option<_>), _) =
                         postcard::take_from_bytes(&payload).map_err(|_| malformed())?;
-                    let change = (kind == MOMENT_IN_CHANGE).then(|| postcard::from_bytes(rest));
-                    self.moment.change = change.transpose().map_err(|_| malformed())?;
-                    self.moment.unix_ms = unix_ms;
+                    let layout = match kind {
+                        MOMENT => Ok(Default::default()),
+                        MOMENT_IN_CHANGE => {
+                            postcard::from_bytes(rest).map(|change| (Some(change), Default::default()))
+                        }
+                        _ => postcard::from_bytes(rest),
+                    };
+                    let (change, rules) = layout.map_err(|_| malformed())?;
                     changed.into_iter().for_each(|definitions| self.moment.definitions = definitions);
+                    (self.moment.unix_ms, self.moment.change, self.moment.definitions.rules) =
+                        (unix_ms, change, rules);
                     return Ok(Some(unix_ms));
                 }
                 END => self.limit = Some(self.offset),

@@ -128,6 +128,12 @@ async fn write_files(taken: &Snapshot, data: Partial, source: &str, started_at_m
         moment_ms: taken.moment_ms(),
         settings: has_settings.then(|| definitions.settings.clone()),
         unsharded_databases: definitions.homes.keys().copied().collect(),
+        rules: definitions
+            .rules
+            .rules
+            .iter()
+            .map(|(number, rules)| (*number, rules.narrow().clone()))
+            .collect(),
         indexes: definitions.indexes.clone(),
         contents,
         files: files

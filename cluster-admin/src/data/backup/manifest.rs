@@ -51,6 +51,9 @@ pub struct Manifest {
     /// The numbers of the unsharded databases.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unsharded_databases: Vec<u16>,
+    /// The rules of those that are partly sharded.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub rules: BTreeMap<u16, carousel_protocol::prefixes::Rule>,
     /// The definitions of the search indexes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub indexes: Vec<StoredIndex>,

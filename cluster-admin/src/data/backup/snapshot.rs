@@ -9,7 +9,7 @@ use anyhow::{Context as _, Result};
 use carousel_client::changes::FeedError;
 use carousel_commands::{KeyRole, SlotKeys, Tables, backup_subject, key_role, revision_of};
 use carousel_protocol::SlotId;
-use carousel_protocol::mode_change::ChangeLayout;
+use carousel_protocol::prefixes::Divisions;
 use carousel_store::rdb::file::FileWriter;
 use carousel_store::{KeyHasher, Value, rdb};
 use clap::Args;
@@ -168,9 +168,10 @@ impl Snapshot {
             output.data.write(|writer| writer.library(&code))?;
             output.contents.libraries += 1;
         }
+        let change = self.moment.divisions();
         let (mut replayer, bar) = (Replayer::new(&self.slots), ProgressBar::new(Work::Copy));
         for slot in SlotId::all() {
-            replayer.replay(slot, |tables| output.write_keys(tables, slot, self.moment.change.as_ref()))?;
+            replayer.replay(slot, |tables| output.write_keys(tables, slot, &change))?;
             bar.show_count(slot.get().into(), SlotId::COUNT, || {
                 format!("{} written", human::plural(output.contents.keys, "key"))
             });
@@ -222,14 +223,14 @@ struct Output<'a> {
 
 impl Output<'_> {
     /// Writes what `tables` has of a slot, without the strays of a `change` of mode.
-    fn write_keys(&mut self, tables: &Tables, slot: SlotId, change: Option<&ChangeLayout>) -> Result<()> {
+    fn write_keys(&mut self, tables: &Tables, slot: SlotId, change: &Divisions) -> Result<()> {
         if let (Some(file), Some(revision)) = (&mut self.coordination, revision_of(tables, slot)) {
             file.write(|writer| writer.aux(REVISION_FIELD, format!("{slot} {revision}").as_bytes()))?;
         }
         let (contents, mut payload) = (&mut self.contents, Vec::new());
         for (database, table) in tables.tables_of(slot) {
             for entry in table.iter() {
-                if change.is_some_and(|change| change.is_stray(slot, database, entry.key())) {
+                if change.is_stray(slot, database, entry.key()) {
                     continue;
                 }
                 if self.coordination.is_none()

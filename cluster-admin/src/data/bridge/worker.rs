@@ -133,7 +133,7 @@ impl Worker {
             self.mirror.fill(&changes, moment.definitions)?;
         } else {
             let before = self.mirror.definitions().clone();
-            if before.homes != moment.definitions.homes {
+            if before.homes != moment.definitions.homes || before.rules != moment.definitions.rules {
                 say("keys are copied again, because a database has changed its mode");
             }
             match &mut self.outlet {

@@ -6,10 +6,11 @@ use std::collections::BTreeMap;
 use carousel_client::changes::FeedError;
 use carousel_client::feed::Link;
 use carousel_client::{Address, Reply};
-use carousel_protocol::SlotId;
 use carousel_protocol::admin::StoredIndex;
 use carousel_protocol::feed::{Cut, Positions};
-use carousel_protocol::mode_change::{ChangeLayout, CutWithLayout, FollowedLayout};
+use carousel_protocol::mode_change::{ChangeLayout, FollowedLayout};
+use carousel_protocol::prefixes::{DatabaseRules, Divisions};
+use carousel_protocol::{Database, SlotId};
 use serde::{Deserialize, Serialize};
 
 use super::Purpose;
@@ -40,10 +41,28 @@ pub struct Definitions {
     pub users: Option<Vec<Vec<u8>>>,
     /// The cluster-wide settings.
     pub settings: BTreeMap<String, String>,
-    /// The slot of each unsharded database.
+    /// The home of each unsharded or partly sharded database.
     pub homes: BTreeMap<u16, SlotId>,
     /// The search indexes.
     pub indexes: Vec<StoredIndex>,
+    /// The prefixes of the databases. Archives hold them apart, because the first version of this type lacks them.
+    #[serde(skip)]
+    pub rules: DatabaseRules,
+}
+
+impl Definitions {
+    /// A database with its layout, outside a change of mode.
+    pub fn route(&self, database: Database) -> Database {
+        self.rules.route(&self.homes, database)
+    }
+}
+
+impl Moment {
+    /// The databases of the change of mode.
+    pub fn divisions(&self) -> Divisions {
+        let rules = &self.definitions.rules.changing_rules;
+        self.change.as_ref().map(|change| Divisions::new(change, rules)).unwrap_or_default()
+    }
 }
 
 /// It stays with one node until that fails.
@@ -99,12 +118,12 @@ impl Cutter {
         };
         let cut = async |words: &[&[u8]]| {
             if !has_cut {
-                return Ok(CutWithLayout { cut: Cut { unix_ms: unix_ms(), ..Cut::default() }, change: None });
+                return Ok((Cut { unix_ms: unix_ms(), ..Cut::default() }, None, DatabaseRules::default()));
             }
             let reply = link.call(words).await?;
             let parse = |json: &[u8]| {
                 let FollowedLayout { change, .. } = serde_json::from_slice(json).ok()?;
-                Some(CutWithLayout { cut: serde_json::from_slice(json).ok()?, change })
+                Some((serde_json::from_slice(json).ok()?, change, serde_json::from_slice(json).ok()?))
             };
             reply.as_bytes().and_then(parse).ok_or_else(|| link.not_understood())
         };
@@ -112,21 +131,24 @@ impl Cutter {
         let ask = async |words: &[&[u8]]| {
             futures::join!(cut(words), link.call(&[b"FUNCTION", b"DUMP"]), self.users(link), indexes(link))
         };
-        let with_layout = match self.knows_strays.get() {
-            true => Some(ask(&[words, &[b"LAYOUT"]].concat()).await),
-            false => None,
+        let options: &[&[u8]] = if self.knows_strays.get() { &[b"LAYOUT", b"RULES"] } else { &[b"RULES"] };
+        let mut known = options.len();
+        // Version 0.4.0 does not know `RULES`, and 0.3.0 not `LAYOUT`. The node may be upgraded, so the next cut asks again.
+        let (cut, libraries, users, indexes) = loop {
+            match ask(&[words, &options[..known]].concat()).await {
+                (Err(FeedError::Unsupported(_)), ..) if known > 0 => known -= 1,
+                (Err(FeedError::Refused(text)), ..) if known > 0 && text.contains("syntax error") => {
+                    known -= 1
+                }
+                answers => break answers,
+            }
         };
-        let (cut, libraries, users, indexes) = match with_layout {
-            // Version 0.3.0 does not know `LAYOUT`. The node may be upgraded, so the next cut asks again.
-            None | Some((Err(FeedError::Unsupported(_) | FeedError::Refused(_)), ..)) => ask(words).await,
-            Some(answers) => answers,
-        };
-        let CutWithLayout { cut: Cut { id, unix_ms, positions, settings, homes }, change } = cut?;
+        let (Cut { id, unix_ms, positions, settings, homes }, change, rules) = cut?;
         let positions = Positions::from_text(&positions).filter(|all| all.has_all() == has_cut);
         let (Reply::Bulk(libraries), Some(positions)) = (libraries?, positions) else {
             return Err(link.not_understood());
         };
-        let definitions = Definitions { libraries, users: users?, settings, homes, indexes: indexes? };
+        let definitions = Definitions { libraries, users: users?, settings, homes, indexes: indexes?, rules };
         Ok(Moment { source: id, unix_ms, positions, definitions, change })
     }
 

@@ -320,6 +320,7 @@ fn difference(
 
 /// Whether no database was changing its mode between two listings.
 fn is_same_layout(before: &Databases, after: &Databases) -> bool {
-    let homes = |all: &Databases| all.databases.iter().map(|one| one.slot).collect::<Vec<_>>();
+    let homes =
+        |all: &Databases| all.databases.iter().map(|one| (one.slot, one.rule.clone())).collect::<Vec<_>>();
     before.mode_change.is_none() && after.mode_change.is_none() && homes(before) == homes(after)
 }

@@ -4,11 +4,14 @@ use std::collections::BTreeMap;
 
 use anyhow::{Result, bail};
 use carousel_client::{Connection, Reply};
-use carousel_protocol::admin::Databases;
+use carousel_protocol::admin::{DatabaseStatus, Databases};
+use carousel_protocol::prefixes::Rule;
 
 use crate::connect::ask::Target;
+use crate::data::backup::manifest::Manifest;
 use crate::data::loader::Destination;
 use crate::manage::config::pairs_of;
+use crate::manage::database::{arguments_for, change_words, command_line};
 
 /// Stores the settings, or sets them on a lone node. Returns notes.
 pub(super) async fn restore_settings(
@@ -29,23 +32,26 @@ pub(super) async fn restore_settings(
         .collect())
 }
 
-/// Makes these databases unsharded. A lone node has no modes.
+/// Gives the unsharded and partly sharded databases of a backup their modes. A lone node has no modes.
 pub(super) async fn restore_modes(
     target: &Target,
     destination: &Destination,
-    unsharded: &[u16],
+    manifest: &Manifest,
 ) -> Result<()> {
     let connection = target.connect().await?;
-    if !unsharded.is_empty() && is_in_cluster(&connection).await? {
-        let words: Vec<_> = ["CAROUSEL", "DATABASE", "UNSHARD"]
-            .map(String::from)
-            .into_iter()
-            .chain(unsharded.iter().map(u16::to_string))
-            .collect();
-        call(&connection, "the unsharded databases", &words.iter().map(String::as_bytes).collect::<Vec<_>>())
-            .await?;
-        destination.refresh().await;
+    if manifest.unsharded_databases.is_empty() || !is_in_cluster(&connection).await? {
+        return Ok(());
     }
+    let mut unsharded = manifest.unsharded_databases.clone();
+    unsharded.retain(|number| !manifest.rules.contains_key(number));
+    let partly = manifest.rules.iter().map(|(number, rule)| change_words(&[*number], rule));
+    for words in
+        (!unsharded.is_empty()).then(|| change_words(&unsharded, &Rule::NONE)).into_iter().chain(partly)
+    {
+        let args = ["CAROUSEL", "DATABASE"].into_iter().chain(words.iter().map(String::as_str));
+        call(&connection, "the modes of the databases", &args.map(str::as_bytes).collect::<Vec<_>>()).await?;
+    }
+    destination.refresh().await;
     Ok(())
 }
 
@@ -103,24 +109,41 @@ async fn call(connection: &Connection, what: &str, args: &[&[u8]]) -> Result<()>
 
 /// A note for each of these unsharded databases of the backup that is sharded in the target, and the target's own notes on its
 /// modes. A lone node has none.
-pub(super) async fn lost_modes(destination: &Destination, unsharded: Vec<u16>) -> Result<Vec<String>> {
+pub(super) async fn lost_modes(
+    destination: &Destination,
+    unsharded: Vec<u16>,
+    rules: &BTreeMap<u16, Rule>,
+) -> Result<Vec<String>> {
     if unsharded.is_empty() {
         return Ok(Vec::new());
     }
     let Databases { databases, notes, is_standalone, mode_change, .. } = destination.modes().await?;
     let changing = mode_change.map(|change| change.databases).unwrap_or_default();
     let is_served = is_standalone || has_proxy_port(destination).await?;
-    let lost = databases.into_iter().filter(|one| {
-        one.slot.is_none() && unsharded.contains(&one.number) && !changing.contains(&one.number)
-    });
-    let note = |number| {
+    let note = |one: DatabaseStatus| {
+        let (number, rule) = (one.number, rules.get(&one.number));
+        if !unsharded.contains(&number)
+            || changing.contains(&number)
+            || one.slot.is_some() && one.rule.as_ref() == rule
+        {
+            return None;
+        }
         let cure = match is_served {
-            true => format!("To keep its mode, run `cluster-admin database unshard {number}`"),
+            true => format!(
+                "To keep its mode, run `{}`",
+                command_line(&arguments_for(number, rule.unwrap_or(&Rule::NONE)))
+            ),
             false => "To serve it as one server does, run `cluster-admin mode standalone`".to_owned(),
         };
-        format!("database {number} is unsharded in the backup, and was loaded as a sharded one. {cure}")
+        let before = if rule.is_some() { "partly sharded" } else { "unsharded" };
+        let now = match (one.slot, one.rule) {
+            (None, _) => "as a sharded one".into(),
+            (_, None) => "as an unsharded one".into(),
+            (_, Some(rule)) => format!("with the rule '{rule}'"),
+        };
+        Some(format!("database {number} is {before} in the backup, and was loaded {now}. {cure}"))
     };
-    Ok(lost.map(|one| note(one.number)).chain(notes).collect())
+    Ok(databases.into_iter().filter_map(note).chain(notes).collect())
 }
 
 /// False also if the user may not read the settings.

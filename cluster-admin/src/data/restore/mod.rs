@@ -9,7 +9,6 @@ use std::pin::pin;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow, bail};
-use carousel_client::Reply;
 use carousel_protocol::SlotId;
 use carousel_store::rdb::file::Record;
 use clap::Args;
@@ -200,7 +199,7 @@ async fn restore(target: &Target, args: &RestoreArgs, directory: &Path, started:
             return Err(error.context("cannot end the target's sessions"));
         }
         if settings.is_some() {
-            match restore_modes(target, &destination, &manifest.unsharded_databases).await {
+            match restore_modes(target, &destination, &manifest).await {
                 // The old keys are gone, so the new ones must come in any case.
                 Err(error) if !is_empty => mode_error.set(Some(error)),
                 result => result?,
@@ -212,6 +211,7 @@ async fn restore(target: &Target, args: &RestoreArgs, directory: &Path, started:
             definitions::lost_modes(
                 &destination,
                 manifest.unsharded_databases.iter().copied().filter(is_loaded).collect(),
+                &manifest.rules,
             )
             .await?,
         );
@@ -219,9 +219,11 @@ async fn restore(target: &Target, args: &RestoreArgs, directory: &Path, started:
             manifest.indexes.iter().filter(|index| args.includes(index.database.into())).cloned().collect();
         destination.set_indexes(&indexes, !args.replace).await?;
         load_keys(&destination, data, manifest.contents.keys, args.database).await?;
-        give_versions(&destination, &coordination, args)
-            .await
-            .context("cannot give the keys their versions")?;
+        notes.extend(
+            give_versions(&destination, &coordination, args)
+                .await
+                .context("cannot give the keys their versions")?,
+        );
         if destination.lone_run_id().await? != run_id {
             bail!("the target restarted, and may have lost keys");
         }
@@ -385,9 +387,9 @@ async fn give_versions(
     destination: &Destination,
     coordination: &BackupFile,
     args: &RestoreArgs,
-) -> Result<()> {
+) -> Result<Option<String>> {
     let (mut pipeline, mut records) = (Pipeline::new(destination), coordination.records()?);
-    let (mut batch, mut is_at_end) = (Batch::default(), false);
+    let (mut batch, mut is_at_end, mut spread) = (Batch::default(), false, 0);
     while !is_at_end {
         match records.next_record()? {
             Some(Record::Key(entry)) if args.includes(entry.database) => {
@@ -398,14 +400,16 @@ async fn give_versions(
         }
         if batch.is_full() || is_at_end && !batch.is_empty() {
             for outcome in pipeline.send(&std::mem::take(&mut batch)).await? {
-                // A key that is missing has expired or was refused.
-                if let Outcome::Reply(Reply::Error(text)) = outcome
-                    && text != "ERR no such key"
-                {
-                    bail!("the target refuses CO.PUT: {text}");
+                match outcome.error() {
+                    // A key that is missing has expired or was refused.
+                    None | Some("ERR no such key") => {}
+                    Some(text) if text.starts_with("SPREAD ") => spread += 1,
+                    Some(text) => bail!("the target refuses CO.PUT: {text}"),
                 }
             }
         }
     }
-    Ok(())
+    let keys = crate::human::plural(spread, "tracked key");
+    Ok((spread > 0)
+        .then(|| format!("the target's rule spreads {keys}: they have their values, but no versions")))
 }

@@ -4,6 +4,7 @@ use anyhow::{Context as _, Result, anyhow};
 use carousel_client::Reply;
 use carousel_protocol::SlotId;
 use carousel_protocol::mode_change::FollowedLayout;
+use carousel_protocol::prefixes::DatabaseRules;
 use futures::future::try_join_all;
 use serde::{Deserialize, Serialize};
 
@@ -48,6 +49,9 @@ pub(super) struct Note {
     /// Where the keys of its last whole moment are. The standby's cluster is told after the batch, so the next writer repeats that.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) layout: Option<FollowedLayout>,
+    /// The prefixes in that layout.
+    #[serde(default, skip_serializing_if = "DatabaseRules::is_empty")]
+    pub(super) rules: DatabaseRules,
 }
 
 pub(super) struct Head {

@@ -9,6 +9,7 @@ use carousel_commands::{Effect, EffectsBuf, append_payload};
 use carousel_protocol::admin::Databases;
 use carousel_protocol::feed::{Positions, Sources};
 use carousel_protocol::mode_change::{ChangeLayout, FollowedLayout};
+use carousel_protocol::prefixes::{DatabaseRules, Rules};
 use carousel_protocol::{Database, SlotId};
 
 use super::Cluster;
@@ -68,6 +69,8 @@ pub(super) struct Writer {
     staged_bytes: usize,
     /// The one that the standby's cluster has.
     layout: FollowedLayout,
+    /// The prefixes in that layout. `None` if the cluster cannot have any, because some node is not upgraded.
+    rules: Option<DatabaseRules>,
     /// It can take any layout of its source with its keys in place. That needs a cluster whose nodes are all upgraded.
     takes_layouts: bool,
 }
@@ -84,8 +87,14 @@ impl Writer {
         {
             note.moment_ms = None;
         }
-        let Databases { changes_online, mode_change, .. } = slots.destination.modes().await?;
+        let Databases { changes_online, takes_prefixes, mode_change, databases, .. } =
+            slots.destination.modes().await?;
+        let mut rules = DatabaseRules::default();
+        rules
+            .rules
+            .extend(databases.iter().filter_map(|one| Some((one.number, Rules::of(one.rule.as_ref()?)))));
         let mut writer = Self {
+            rules: takes_prefixes.then_some(rules),
             takes_layouts: changes_online,
             slots,
             note,
@@ -105,8 +114,10 @@ impl Writer {
     /// Gives the standby's cluster the layout of the note.
     async fn follow_layout(&mut self) -> Result<()> {
         if let Some(layout) = &self.note.layout {
-            let json = serde_json::to_vec(layout)?;
-            self.call("the source's database modes", &[b"CAROUSEL", b"DATABASE", b"FOLLOW", &json]).await?;
+            let (json, rules) = (serde_json::to_vec(layout)?, serde_json::to_vec(&self.note.rules)?);
+            let args: [&[u8]; 5] = [b"CAROUSEL", b"DATABASE", b"FOLLOW", &json, &rules];
+            self.call("the source's database modes", &args[..4 + usize::from(self.rules.is_some())]).await?;
+            self.rules.iter_mut().for_each(|rules| rules.clone_from(&self.note.rules));
             self.layout = layout.clone();
         }
         Ok(())
@@ -167,6 +178,15 @@ impl Writer {
         (standby, source): (&Cluster, &Cluster),
     ) -> Result<Applied> {
         let definitions = &moment.definitions;
+        if self.rules.is_none() && !definitions.rules.is_empty() {
+            // Its nodes may have been upgraded meanwhile.
+            if !self.slots.destination.modes().await?.takes_prefixes {
+                bail!(
+                    "a database of the source is partly sharded, so all nodes of the standby must be upgraded"
+                );
+            }
+            (self.rules, self.takes_layouts) = (Some(DatabaseRules::default()), true);
+        }
         if !self.takes_layouts && definitions.homes != self.layout.homes && !self.change_modes(moment).await?
         {
             return Ok(Applied::NeedsCopy("a database of the source has changed its mode"));
@@ -306,10 +326,12 @@ impl Writer {
         self.note = Note { source, positions, moment_ms, stopped: None, ..std::mem::take(&mut self.note) };
         let layout =
             FollowedLayout { homes: moment.definitions.homes.clone(), change: moment.change.clone() };
-        if moment_ms.is_none() || layout == self.layout {
+        let rules = &moment.definitions.rules;
+        if moment_ms.is_none() || layout == self.layout && self.rules.as_ref().is_none_or(|own| own == rules)
+        {
             return self.commit().await;
         }
-        self.note.layout = Some(layout);
+        (self.note.layout, self.note.rules) = (Some(layout), rules.clone());
         self.call("the source's database modes", &[b"CAROUSEL", b"DATABASE", b"PAUSE"]).await?;
         self.commit().await?;
         self.follow_layout().await

@@ -5,6 +5,7 @@ use carousel_protocol::admin::{DatabaseStatus, Databases};
 use super::observe::Node;
 use super::report::Report;
 use crate::human::bytes;
+use crate::manage::database::command_line;
 
 /// Sharding needs free memory for its pieces, and more nodes take time to get.
 const SHARD_PERCENT: u64 = 60;
@@ -15,6 +16,7 @@ pub fn check(nodes: &[Node], listed: &Databases, report: &mut Report) {
     }
     if listed.mode_change.is_none() {
         check_growth(nodes, &listed.databases, report);
+        check_sharding(&listed.databases, report);
     }
 }
 
@@ -37,21 +39,52 @@ fn check_ports(nodes: &[Node], databases: &[DatabaseStatus], report: &mut Report
 /// Adds a note for each unsharded database that takes most of its primary's memory.
 fn check_growth(nodes: &[Node], databases: &[DatabaseStatus], report: &mut Report) {
     for database in databases {
+        let advice = report.sharding.advice.iter().find(|advice| advice.summary.number == database.number);
         let Some(node) = nodes.iter().find(|node| Some(&node.address) == database.primary.as_ref()) else {
             continue;
         };
         let limit = [node.number("maxmemory_for_data"), node.number("total_system_memory")];
         let Some(limit) = limit.into_iter().flatten().find(|limit| *limit > 0) else { continue };
-        let percent = 100 * database.bytes / limit;
+        let spread = advice.iter().flat_map(|advice| &advice.summary.prefixes);
+        let spread = spread
+            .filter(|one| database.rule.as_ref().is_some_and(|rule| rule.spreads_all(one.prefix.as_bytes())));
+        let percent = 100 * database.bytes.saturating_sub(spread.map(|one| one.bytes).sum()) / limit;
         // A cache is meant to be full.
         if percent >= SHARD_PERCENT && !node.setting("maxmemory-policy").starts_with("allkeys") {
             let number = database.number;
+            let command =
+                match advice.filter(|advice| !advice.warnings.is_empty()).map(|advice| &advice.suggested) {
+                    Some(Some(arguments)) => command_line(arguments),
+                    Some(None) => format!("cluster-admin database shard {number} --dry-run"),
+                    None => format!("cluster-admin database shard {number}"),
+                };
+            let what =
+                if database.rule.is_some() { "is partly sharded, and its home" } else { "is unsharded, and" };
             report.notes.push(format!(
-                "Database {number} is unsharded, and takes {percent} % of the {} that {} has for data. If it keeps growing, it is time \
-                 to add nodes and run 'cluster-admin database shard {number}'.",
+                "Database {number} {what} takes {percent} % of the {} that {} has for data. If it keeps growing, it is time to add nodes \
+                 and run '{command}'.",
                 bytes(limit),
                 node.address
             ));
         }
+    }
+}
+
+/// Adds a note for each unsharded database whose scripts would suffer if all its keys were spread.
+fn check_sharding(databases: &[DatabaseStatus], report: &mut Report) {
+    let is_unsharded = |number| databases.iter().any(|one| one.number == number && one.rule.is_none());
+    for advice in
+        report.sharding.advice.iter().filter(|one| one.affects_scripts && is_unsharded(one.summary.number))
+    {
+        let cure = advice
+            .suggested
+            .as_ref()
+            .map(|it| format!(" To spread the other keys, run '{}'.", command_line(it)));
+        report.notes.push(format!(
+            "Do not shard all keys of database {}: {}.{}",
+            advice.summary.number,
+            advice.warnings.join("; "),
+            cure.unwrap_or_default()
+        ));
     }
 }

@@ -17,10 +17,12 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use carousel_client::Address;
 use carousel_protocol::admin::{HealthReport, ReplicaMap};
+use carousel_protocol::prefixes::Rule;
 
 use crate::connect::ask::Target;
 use crate::connect::code::{is_about_missing_copies, is_about_open_peer_port};
 use crate::manage::config::SERVER_SCOPE;
+use crate::manage::database::prefixes::AllAdvice;
 use crate::manage::status;
 use crate::{Format, Verdict};
 use observe::{Node, TIMEOUT};
@@ -74,6 +76,7 @@ pub async fn run(target: &Target, args: &DoctorArgs) -> Result<Verdict> {
         zones::check(&nodes, &map, status.write_quorum.into(), &mut report);
         // The user may lack the right to list them.
         if let Ok(listed) = crate::manage::database::list(target).await {
+            report.sharding = AllAdvice::ask(target, &listed, |_| true, &Rule::ALL).await.unwrap_or_default();
             databases::check(&nodes, &listed, &mut report);
         }
     }

@@ -3,6 +3,7 @@
 use serde::Serialize;
 
 use crate::human;
+use crate::manage::database::prefixes::AllAdvice;
 
 #[derive(Debug, Serialize)]
 pub struct Report {
@@ -13,6 +14,9 @@ pub struct Report {
     pub problems: Vec<Problem>,
     /// Risks that an operator may have chosen, and checks that were left out.
     pub notes: Vec<String>,
+    /// What sharding all keys would do.
+    #[serde(flatten)]
+    pub sharding: AllAdvice,
 }
 
 #[derive(Debug, Serialize)]
@@ -41,7 +45,13 @@ pub enum Kind {
 
 impl Default for Report {
     fn default() -> Self {
-        Self { ok: true, checked: Vec::new(), problems: Vec::new(), notes: Vec::new() }
+        Self {
+            ok: true,
+            checked: Vec::new(),
+            problems: Vec::new(),
+            notes: Vec::new(),
+            sharding: AllAdvice::default(),
+        }
     }
 }
 

@@ -124,7 +124,7 @@ impl Selector {
             return Err((0, Denial::Command(entry)));
         }
         let access = match () {
-            () if is_any(&["READSLOT", "DIGEST", "FEED", "CUT", "INDEXES", "TOP"]) => READ,
+            () if is_any(&["READSLOT", "DIGEST", "FEED", "CUT", "INDEXES", "TOP", "PREFIXES"]) => READ,
             () if is_any(&["REVISION", "STANDBY", "SETINDEXES"]) => WRITE,
             () => return Ok(()),
         };

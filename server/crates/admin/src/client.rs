@@ -45,7 +45,7 @@ pub(super) fn client(
         "SETINFO" => set_info(argv, session, reply),
         "NO-EVICT" => switch(argv, reply, |on| session.client.set_no_evict(on)),
         "FORWARD" if argv.get(2).eq_ignore_ascii_case(b"SLOT") => {
-            match node.map().state.databases.route(session.database).home() {
+            match node.map().state.databases.route(session.database).lasting_home() {
                 Some(home) => reply.integer(home.get().into()),
                 None => reply.null(),
             }
@@ -54,8 +54,13 @@ pub(super) fn client(
             reply.simple(match node.map().state.databases.route(session.database) {
                 database if database.is_sharded() => "sharded",
                 database if database.home().is_some() => "unsharded",
+                database if database.lasting_home().is_some() => "partly sharded",
                 _ => "mixed",
             });
+        }
+        "FORWARD" if argv.get(2).eq_ignore_ascii_case(b"LAYOUT") => {
+            let database = node.map().state.databases.route(session.database);
+            reply.bulk(&serde_json::to_vec(&database).expect("numbers and texts always encode"));
         }
         "FORWARD" => match_word(argv.get(2), reply, &["ON", "OFF", "CLUSTER", "ALL"], |reply, word| {
             session.forwards = word != "OFF";

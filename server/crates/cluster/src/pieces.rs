@@ -22,7 +22,7 @@ pub const TABLE_BYTES: u64 = 256;
 /// The memory of one copy of a database.
 #[derive(Clone, Debug, Default)]
 pub struct Size {
-    /// That of all its keys.
+    /// That of all its keys that move.
     pub bytes: u64,
     /// The same by the slots of their names. It is empty for a database that is too small to be divided.
     pub by_slot: Vec<u64>,
@@ -53,6 +53,8 @@ pub struct Piece {
     added: BTreeMap<NodeId, u64>,
     /// What its sweep frees on each node.
     freed: BTreeMap<NodeId, u64>,
+    /// The part of `added` that is for new tables.
+    tables: BTreeMap<NodeId, u64>,
 }
 
 /// Not even the smallest piece fits.
@@ -152,6 +154,7 @@ impl Planner<'_> {
             room.memory_bytes = room.memory_bytes.map(|free| free + room.evictable_bytes);
         }
         let mut estimate = ChangeEstimate::default();
+        estimate.moved_bytes = Some(self.sizes.values().map(|size| size.bytes).sum());
         loop {
             let piece = self.piece_within(&change, &rooms)?;
             if piece.frontiers.is_empty() {
@@ -163,8 +166,12 @@ impl Planner<'_> {
                 change.layout.databases.entry(*number).and_modify(|split| split.frontier = *frontier);
             }
             for (node, room) in &mut rooms {
-                let [added, freed] =
-                    [&piece.added, &piece.freed].map(|bytes| bytes.get(node).copied().unwrap_or(0));
+                let [added, freed, tables] = [&piece.added, &piece.freed, &piece.tables]
+                    .map(|bytes| bytes.get(node).copied().unwrap_or(0));
+                // The tables of all slots are a large part of a small cache. It evicts for those besides.
+                if change.options.may_evict && room.evictable_bytes > 0 {
+                    room.memory_bytes = room.memory_bytes.map(|free| free + tables);
+                }
                 for free in [&mut room.memory_bytes, &mut room.disk_bytes].into_iter().flatten() {
                     *free = (*free + freed).saturating_sub(added);
                 }
@@ -206,7 +213,10 @@ impl Planner<'_> {
                         return piece;
                     }
                     piece.bytes += bytes;
-                    to.0.into_iter().for_each(|node| *piece.added.entry(node).or_default() += to.1);
+                    for node in to.0 {
+                        *piece.added.entry(node).or_default() += to.1;
+                        *piece.tables.entry(node).or_default() += to.1 - bytes;
+                    }
                     from.0.into_iter().for_each(|node| *piece.freed.entry(node).or_default() += from.1);
                 }
                 piece.frontiers.insert(*number, frontier);

@@ -42,6 +42,11 @@ pub enum CommandError {
     /// A `CO.EXEC` on keys of several slots.
     #[error("CROSSSLOT Keys in request don't hash to the same slot")]
     CrossSlot,
+    /// A command on a lock or a tracked key, which this rule of its database would part from the sessions.
+    #[error(
+        "SPREAD This key cannot be a lock or a tracked key, because the database's rule '{0}' spreads it"
+    )]
+    Spread(&'static carousel_protocol::prefixes::Rule),
     /// Options that do not exist, exclude each other or lack their value.
     #[error("ERR syntax error")]
     Syntax,

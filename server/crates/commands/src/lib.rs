@@ -21,28 +21,29 @@ pub use data::blocking::{
 };
 pub use data::cluster_scan::{cluster_scan_has_slot, cluster_scan_without_slot};
 pub use data::coordination::any_slot::{
-    BatchEnd, OnceRequest, batch_reply_in, check_uses_only_its_key, spans_slots,
+    BatchEnd, OnceRequest, batch_reply_in, check_batch_across_slots, check_uses_only_its_key, spans_slots,
 };
 pub use data::coordination::backup::{
     KeyRole, REVISION_FLOOR_MAX, backup_subject, key_role, raise_revision, revision_of, role_subject,
 };
 pub use data::coordination::relocation::{
-    copy_version, drop_version, is_stray_session, obstacle_of_session, owner_of_item, prepare_for_items,
-    push_item_effect,
+    copy_version, drop_version, is_stray_session, obstacle_of_session, obstacles_to_rules, owner_of_item,
+    prepare_for_items, push_item_effect,
 };
 pub use data::coordination::{
-    CoordinationWait, Forgotten, HistoryExtent, condition_holds, drop_oldest_events, end_session,
+    CoordinationWait, Forgotten, HistoryExtent, batch_keys, condition_holds, drop_oldest_events, end_session,
     forget_planted, history_extent, loss_epoch_of, reply_still_waiting, reset_after_loss, sessions_of,
     store_time_left, time_left_ms, version_tracked_writes, writes_lock,
 };
 pub use data::database::is_flush;
 pub use data::dump::{DumpPosition, PAYLOAD_BYTES_MAX, dump_piece};
 pub use data::exec::{Exec, LogRoom, execute};
+pub use data::home::{home_of, slots_of_keys};
 pub use data::hyperloglog::exercise_hyperloglog;
 pub use data::migrate::Migration;
 pub use data::scan::{
-    has_foreign_cursor, parse_cluster_cursor, parse_scan_cursor, scan_cursor_home, scan_cursor_shard,
-    scan_cursor_slot, scan_slots, slot_cursor,
+    RuledCursor, has_foreign_cursor, parse_cluster_cursor, parse_scan_cursor, scan_cursor_home,
+    scan_cursor_shard, scan_cursor_slot, scan_slots, slot_cursor,
 };
 pub use data::sort::{looked_up_keys, looks_up_keys};
 pub use data::sorted_set::members_in_range;

@@ -53,9 +53,10 @@ impl Control {
             }
             ControlRequest::RecoverConfig { dry_run } => json(self.recover_config(dry_run).await?),
             ControlRequest::Settings(edits) => json(self.change_settings(edits).await?),
-            ControlRequest::Databases { wanted, may_evict, dry_run } => {
-                json(Box::pin(self.databases(wanted, may_evict, dry_run)).await?)
+            ControlRequest::Databases { wanted, rule, may_evict, dry_run } => {
+                json(Box::pin(self.databases(wanted, &rule, may_evict, dry_run)).await?)
             }
+            ControlRequest::Prefixes(wanted) => json(Box::pin(self.prefixes(wanted)).await?),
             ControlRequest::ModeChange => {
                 json(self.cluster()?.databases.change.as_ref().map(ModeChange::status))
             }
@@ -64,8 +65,11 @@ impl Control {
             ControlRequest::PauseStandby => json(Box::pin(self.pause_standby()).await?),
             ControlRequest::Indexes(change) => Box::pin(self.change_indexes(change)).await,
             ControlRequest::FeedSources => json(self.feed_sources()?),
-            ControlRequest::Cut(reached) => json(Box::pin(self.cut(reached, false)).await?),
-            ControlRequest::CutWithLayout(reached) => json(Box::pin(self.cut(reached, true)).await?),
+            ControlRequest::Cut(reached) => json(Box::pin(self.cut(reached, false, false)).await?),
+            ControlRequest::CutWithLayout(reached) => json(Box::pin(self.cut(reached, true, false)).await?),
+            ControlRequest::CutWithRules(reached, with_layout) => {
+                json(Box::pin(self.cut(reached, with_layout, true)).await?)
+            }
             ControlRequest::Status => json(self.status().await),
             ControlRequest::Activity => json(self.activity().await),
             ControlRequest::Probe => json(self.probe_here().await),

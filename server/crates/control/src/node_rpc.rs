@@ -96,6 +96,8 @@ pub enum NodeRequest {
     Scope(crate::catalog::scope::Question),
     /// Are writes refused because your memory is full?
     OutOfMemory,
+    /// Report the prefixes of your keys, and whether any has one of these.
+    Prefixes(Vec<String>),
 }
 
 /// The answer.
@@ -149,6 +151,8 @@ pub enum NodeReply {
     Scope(Result<(), String>),
     /// To [`NodeRequest::OutOfMemory`].
     OutOfMemory(bool),
+    /// To [`NodeRequest::Prefixes`].
+    Prefixes(crate::report::prefixes::AllFindings),
 }
 
 /// The sum of [`carousel_shard::view::Stats::slots_safe_without`] over a node's shards.
@@ -232,6 +236,9 @@ pub(super) fn node_handler(
                 }
                 Ok(NodeRequest::OutOfMemory) => {
                     NodeReply::OutOfMemory(crate::report::memory::is_exhausted_here(view, shards).await)
+                }
+                Ok(NodeRequest::Prefixes(wanted)) => {
+                    NodeReply::Prefixes(crate::report::prefixes::findings_here(view, shards, &wanted).await)
                 }
                 Ok(NodeRequest::LastLogEnds) => NodeReply::LastLogEnds(witness.last_of(from)),
                 Ok(NodeRequest::SealWithGap(epoch, slots)) => {

@@ -30,6 +30,7 @@ pub(super) const FOR_METRICS: Commands = &[&["INFO"]];
 pub(super) const FOR_CONSOLE: Commands = &[&["INFO"], &["CAROUSEL", "STATUS"], &["SLOWLOG", "GET"]];
 /// It shows the names of keys.
 pub(super) const FOR_TOP: Commands = &[&["CAROUSEL", "TOP"]];
+pub(super) const FOR_PREFIXES: Commands = &[&["CAROUSEL", "PREFIXES"]];
 
 /// Why a request is refused.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -92,12 +92,15 @@ fn router(view: &Arc<NodeView>, control: WeakUnboundedSender<ToControl>) -> Rout
     let guard = |commands| middleware::from_fn_with_state((view.clone(), commands), access::guard);
     let metrics = Router::new().route("/metrics", get(metrics::serve)).with_state(view.clone());
     let top = documents::answer_router("/api/top", control.clone(), ControlRequest::Top(TOP_COUNT_DEFAULT));
+    let prefixes =
+        documents::answer_router("/api/prefixes", control.clone(), ControlRequest::Prefixes(Vec::new()));
     let history = documents::answer_router("/api/history", control.clone(), ControlRequest::History);
     let console = assets::router().merge(history).merge(overview::router(view.clone(), control));
     probes::router(view.clone())
         .merge(metrics.route_layer(guard(access::FOR_METRICS)))
         .merge(console.route_layer(guard(access::FOR_CONSOLE)))
         .merge(top.route_layer(guard(access::FOR_TOP)))
+        .merge(prefixes.route_layer(guard(access::FOR_PREFIXES)))
         .fallback(async || {
             plain(StatusCode::NOT_FOUND, "No such page. Try /, /metrics, /healthz, /readyz or /primary.")
         })

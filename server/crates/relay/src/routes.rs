@@ -36,6 +36,8 @@ pub struct Routes {
     by_target: OnceCell<BTreeMap<Target, SlotMask>>,
     /// One shard of each other member that can be called.
     pub others: Vec<Target>,
+    /// The number of members that are missing there because they are down.
+    pub members_down: usize,
     /// Every slot has a primary that can be called.
     pub are_complete: bool,
     /// Whether one step may read several slots.
@@ -62,6 +64,7 @@ impl Routes {
             by_slot: vec![0; SlotId::COUNT.into()].into(),
             by_target: OnceCell::new(),
             others: Vec::new(),
+            members_down: 0,
             are_complete: true,
             reads_across: true,
             has_old_peers: false,
@@ -97,7 +100,10 @@ impl Routes {
             routes.nodes.push(match state.require(Feature::Transactions) {
                 _ if id == me => Ok((None, shard_count)),
                 Err(error) => Err(error.to_string()),
-                Ok(()) if unreachable.contains(&id) => Err("its primary is down".into()),
+                Ok(()) if unreachable.contains(&id) => {
+                    routes.members_down += 1;
+                    Err("its primary is down".into())
+                }
                 Ok(()) => {
                     routes
                         .others

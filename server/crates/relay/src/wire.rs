@@ -7,6 +7,7 @@
 //! | 1 | 1: RESP3; 2: counts as a use; 4: unsharded; 8: has options; 16: has a W; 32: has marks; 64: mixed; 128: queues | | | the reply, or the text of a refusal |
 //! | 0 or 1 | the client's own W | | | |
 //! | 0 or 4 | the home and the frontier of a mixed database | | | |
+//! | 0 or 8 | the fingerprint of its rules, if it is partly sharded. It then has the flags 4 and 64. | | | |
 //! | 4 | number of arguments | | | |
 //! | 4 each | their lengths; then their bytes | | | |
 //!
@@ -16,6 +17,7 @@
 use std::ops::Range;
 
 use carousel_protocol::command_table::{CommandSpec, lookup};
+use carousel_protocol::prefixes::Rules;
 use carousel_protocol::resp::{ArgRange, Argv, Version};
 use carousel_protocol::{Database, SlotId};
 use carousel_shard::Request;
@@ -125,10 +127,13 @@ pub fn encode(out: &mut Vec<u8>, request: Request<'_>, write_quorum: Option<u8>,
     out.reserve(16 + 4 * argv.len() + argv.parts().0.len());
     let ([s0, s1], [d0, d1]) =
         (database.home().unwrap_or(slot).get().to_le_bytes(), database.get().to_le_bytes());
+    let layout = match database.home() {
+        Some(_) => UNSHARDED,
+        None => flag(!database.is_sharded(), MIXED) | flag(database.rules().is_some(), UNSHARDED),
+    };
     let flags = flag(version == Version::Resp3, RESP3)
         | flag(counts_as_use, COUNTS_AS_USE)
-        | flag(database.home().is_some(), UNSHARDED)
-        | flag(database.mixed().is_some(), MIXED)
+        | layout
         | flag(options.is_some(), HAS_OPTIONS)
         | flag(options.is_some_and(|options| options.queues), QUEUES)
         | flag(marks.is_some(), HAS_MARKS)
@@ -137,8 +142,13 @@ pub fn encode(out: &mut Vec<u8>, request: Request<'_>, write_quorum: Option<u8>,
     if let Some(copies) = write_quorum {
         out.push(copies);
     }
-    if let Some((home, frontier)) = database.mixed() {
-        out.extend([home.get(), frontier].into_iter().flat_map(u16::to_le_bytes));
+    if layout & MIXED != 0
+        && let Some((home, frontier, rules)) = database.layout()
+    {
+        [home.get(), frontier].iter().for_each(|number| out.extend_from_slice(&number.to_le_bytes()));
+        if rules.has_prefixes() {
+            out.extend_from_slice(&rules.fingerprint().to_le_bytes());
+        }
     }
     out.extend_from_slice(&(argv.len() as u32).to_le_bytes());
     argv.iter().for_each(|arg| out.extend_from_slice(&(arg.len() as u32).to_le_bytes()));
@@ -189,9 +199,13 @@ impl Decoded {
         let write_quorum = if flags & HAS_WRITE_QUORUM == 0 { None } else { Some(*rest.split_off_first()?) };
         let database = match flags & MIXED {
             0 => database.with_home((flags & UNSHARDED != 0).then_some(slot)),
-            _ => database.with_frontier(
+            _ => database.with_rules(
                 SlotId::new(u16::from_le_bytes(take(rest)?))?,
                 u16::from_le_bytes(take(rest)?),
+                match flags & UNSHARDED {
+                    0 => Rules::default(),
+                    _ => Rules::with_fingerprint(u64::from_le_bytes(take(rest)?)),
+                },
             ),
         };
         let first = args.len();

@@ -160,6 +160,12 @@ fn shebang_flags(source: &[u8]) -> Result<Option<Flags>, SourceError> {
 pub struct Sha([u8; 20]);
 
 impl Sha {
+    /// Its first 8 bytes.
+    #[inline]
+    pub fn short(self) -> u64 {
+        u64::from_le_bytes(*self.0.first_chunk().expect("it has 20"))
+    }
+
     /// The digest of `bytes`.
     pub fn of(bytes: &[u8]) -> Self {
         Self(Sha1::digest(bytes).into())

@@ -373,10 +373,12 @@ impl Indexes {
         pace: &Pace<'_>,
     ) -> Result<Part> {
         let scope = scope.unwrap_or(&index.scope);
-        let scope = match host.strays(index.definition.database).map(Box::new) {
-            Some(strays) => &Box::pin(index.without_strays(scope, strays.0, &strays.1, pace)).await,
-            None => scope,
-        };
+        let scope =
+            match host.strays(index.definition.database).filter(|(_, slots)| !slots.is_empty()).map(Box::new)
+            {
+                Some(strays) => &Box::pin(index.without_strays(scope, strays.0, &strays.1, pace)).await,
+                None => scope,
+            };
         let context = Context { host, pace, index, scope, changes, collect: &|| self.collect(host) };
         Ok(match task {
             (Task::Count, Some(request)) => execute::count(&context, request).await?,

@@ -306,8 +306,8 @@ impl Shard {
 
     /// Follows a change of the modes. Clients that wait in such a database may be waiting in the wrong slot.
     pub(crate) fn adopt_modes(&mut self, modes: &DatabaseModes) {
-        let mut layout = modes.change.as_ref().map(|change| change.layout.clone()).unwrap_or_default();
-        let changing = modes.closed.iter().chain(layout.databases.keys()).copied();
+        let mut layout = modes.change.as_ref().map(ModeChange::divisions).unwrap_or_default();
+        let changing = modes.closed.iter().chain(layout.0.keys()).copied();
         let frozen: Vec<_> =
             changing.filter(|number| modes.is_frozen(*number)).filter_map(Database::new).collect();
         self.tables.coordination.revision_floors.clone_from(&modes.revision_floors);
@@ -323,7 +323,7 @@ impl Shard {
         listed.extend(frozen.iter().filter(|database| modes.route(**database).is_sharded()));
         listed.sort_unstable_by_key(|database| database.get());
         if is_planted(Bug::StraysAreKeys) {
-            layout.databases.clear();
+            layout.0.clear();
         }
         self.tables.modes = Modes::new(listed, frozen).changing(layout, was_flushed);
         self.blocked.fail_waiters(&mut self.effects, &mut self.turn, |request| {

@@ -1,6 +1,6 @@
 //! A command that owns its arguments, and who it runs for.
 
-use carousel_commands::{Now, with_awaited_keys};
+use carousel_commands::{Now, home_of, slots_of_keys, with_awaited_keys};
 use carousel_protocol::command_table::{self, CommandSpec, EntryId, Place};
 use carousel_protocol::resp::{ArgRange, Argv, ReplyWriter, Version};
 use carousel_protocol::{Database, SlotId, key_slot};
@@ -158,22 +158,23 @@ impl OwnedCommand {
         self.spec.entry_for(self.argv())
     }
 
-    /// The slots of its keys, in the order of the keys. In an unsharded database it is the home, once.
+    /// See [`home_of`].
+    #[inline]
+    pub fn home(&self) -> Option<SlotId> {
+        home_of(self.spec, self.argv(), self.database)
+    }
+
+    /// The slots of its keys, in the order of the keys. If it has a [`Self::home`], it is that, once.
     pub fn slots(&self) -> Vec<SlotId> {
-        if let Some(home) = self.database.home() {
-            return vec![home];
-        }
-        let mut slots = slots_of(self.spec, self.argv());
-        slots.iter_mut().for_each(|slot| *slot = self.database.place(*slot));
-        slots
+        self.home()
+            .map_or_else(|| slots_of_keys(self.spec, self.argv(), self.database).collect(), |home| vec![home])
     }
 
     /// The slot of all its keys, if they have the same.
     #[inline]
     pub fn only_slot(&self) -> Option<SlotId> {
-        self.database.home().or_else(|| {
-            let argv = self.argv();
-            let mut slots = self.spec.key_indices(argv).map(|index| self.database.slot_of(argv.get(index)));
+        self.home().or_else(|| {
+            let mut slots = slots_of_keys(self.spec, self.argv(), self.database);
             slots.next().filter(|first| slots.all(|slot| slot == *first))
         })
     }

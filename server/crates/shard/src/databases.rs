@@ -42,7 +42,11 @@ macro_rules! sharding_error {
 
 /// The error for a cluster client that uses an unsharded database.
 pub fn needs_proxy_port(database: Database) -> String {
-    let part = if database.mixed().is_some() { " in part while its mode changes" } else { "" };
+    let part = match (database.mixed(), database.rules()) {
+        (Some(_), _) => " in part while its mode changes",
+        (_, Some(_)) => " in part",
+        _ => "",
+    };
     format!(
         "ERR Database {database} is unsharded{part}, so it is served only on the proxy port (proxy-port), or after 'cluster-admin mode standalone'"
     )
@@ -77,10 +81,10 @@ pub(crate) fn database_usage(
     Some(usage)
 }
 
-/// `SCAN` in an unsharded database. Its cursor is valid at every copy.
+/// `SCAN` in the home of a database. Its cursor is valid at every copy.
 pub(crate) fn scan_home(tables: &Tables, now_ms: u64, request: Request<'_>, home: SlotId, out: &mut Vec<u8>) {
     let mut reply = ReplyWriter::new(out, request.version);
-    match scan_slots(tables, (request.database, now_ms), &[home], request.argv) {
+    match scan_slots(tables, (request.database.with_home(Some(home)), now_ms), &[home], request.argv) {
         Ok((keys, _, cursor)) => {
             reply.array(2);
             reply.bulk(cursor.unwrap_or(0).to_string().as_bytes());

@@ -5,7 +5,8 @@ use std::cell::Cell;
 use carousel_cluster::config::Feature;
 use carousel_cluster::planted::{Bug, is_planted};
 use carousel_commands::{
-    Exec, KeyAt, LogRoom, Now, execute, execute_with_events, filled_slots, has_foreign_cursor, is_flush,
+    Exec, KeyAt, LogRoom, Now, execute, execute_with_events, filled_slots, has_foreign_cursor, home_of,
+    is_flush,
 };
 use carousel_protocol::command_table::{CommandId, Flags};
 use carousel_protocol::resp::ReplyWriter;
@@ -196,9 +197,7 @@ impl Shard {
             self.make_room(now, room)?;
         }
         self.admit_by_replicas(flags, request.slot)?;
-        self.admit_alone(|| {
-            filled_slots(request.spec, request.argv).map(|slot| request.database.place(slot))
-        })?;
+        self.admit_alone(|| filled_slots(request.spec, request.argv, request.database))?;
         self.take_room(request, slots, room)
     }
 
@@ -319,8 +318,9 @@ impl Shard {
     #[inline]
     fn run_command(&mut self, now: Now, request: Request<'_>, out: &mut Vec<u8>, room: &ReserveLog<'_>) {
         self.tables.begin_command(now.unix_ms, counts_as_use(request));
-        let home = request.database.home();
-        if let Some(home) = home.filter(|_| request.spec.id == CommandId::Scan) {
+        if request.spec.id == CommandId::Scan
+            && let Some(home) = home_of(request.spec, request.argv, request.database)
+        {
             return scan_home(&self.tables, now.unix_ms, request, home, out);
         }
         let (serve, slots, local) = (&self.slots.serve, &self.slots.states, self.tables.local_slots());
@@ -355,7 +355,8 @@ impl Shard {
             owned: &owned,
             room: LogRoom::new(room),
             is_alone,
-            looks_beyond_slot: is_alone && !self.rules.is_cross_slot_strict || home.is_some(),
+            looks_beyond_slot: is_alone && !self.rules.is_cross_slot_strict
+                || request.database.lasting_home() == Some(request.slot),
         };
         if exec.effects.event_classes().is_enabled() {
             let events = execute_with_events(request.spec, &mut exec, request.argv);
@@ -401,7 +402,7 @@ impl Shard {
                 let (seq, bytes) = (self.slot(request.slot).last_seq.next(), self.tables.used_bytes());
                 self.memory.note_growth(&self.slots, request.slot, seq, bytes as i64 - bytes_before as i64);
             }
-            if request.database.home().is_some() {
+            if request.database.lasting_home() == Some(request.slot) {
                 self.slots.note_changed_keys(request.slot);
             }
             self.record_having_seen(if reads_any_slot(request) { &[] } else { seen });

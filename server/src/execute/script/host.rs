@@ -9,12 +9,13 @@ use std::time::Duration;
 use carousel_acl::Account;
 use carousel_admin::control_request::{ControlRequest, SaveRequest};
 use carousel_commands::OUT_OF_MEMORY;
+use carousel_commands::keyspace::prefixes::ScriptRun;
 use carousel_node::clients::Routing;
 use carousel_node::clients::session::Session;
 use carousel_node::scripting::RunGuard;
+use carousel_protocol::SlotId;
 use carousel_protocol::command_table::{CommandId, CommandSpec, Flags, lookup};
 use carousel_protocol::resp::{Argv, ReplyWriter, Version};
-use carousel_protocol::{SlotId, key_slot};
 use carousel_runtime::points::point_after;
 use carousel_runtime::{clock, current};
 use carousel_script::LogLevel;
@@ -58,6 +59,8 @@ const UNDECLARED: &str = carousel_shard::sharding_error!(
     "ERR In a sharded database a script that has written or published can use only the slot of its \
                           declared keys. Pass all its keys in KEYS"
 );
+const SPREAD_KEY: &str = "ERR This script has written or published in the home of a partly sharded database, and cannot use spread keys \
+    or other databases now. Pass those keys in KEYS, or keep their prefix in the home";
 const FLUSHALL_IN_SCRIPT: &str =
     "ERR A script cannot run FLUSHALL in an unsharded database. Use FLUSHDB, or send it outside the script";
 const KILLED: &str = "ERR Script killed by user with SCRIPT KILL...";
@@ -81,6 +84,8 @@ pub(super) struct Host<'a> {
     /// The first look at the clock, and the start of the current slice.
     clock_ns: Option<(u64, u64)>,
     registration: Option<RunGuard>,
+    /// Its keys, if the shard wants them for its advice on sharding.
+    watched: Option<Box<ScriptRun>>,
 }
 
 impl Host<'_> {
@@ -96,8 +101,8 @@ impl Host<'_> {
         let (mut view, is_stored) = (view(&handle), matches!(context.keyspace, Keyspace::Stored(_)));
         view.may_cross_slots |= !is_stored;
         if is_stored {
-            let (transaction, slots) =
-                (context.transaction(), argv.skip(3).iter().take(program.key_count).map(key_slot));
+            let transaction = context.transaction();
+            let slots = argv.skip(3).iter().take(program.key_count).map(|key| caller.database.slot_of(key));
             let is_checked_first =
                 program.has_flags && !program.is_read_only && !program.allows_oom && !transaction.has_begun;
             if is_checked_first && transaction.is_out_of_memory(slots) {
@@ -113,7 +118,14 @@ impl Host<'_> {
         session.only_shard = caller.only_shard;
         session.is_tls = caller.is_tls;
         let (is_replicated, limits) = (handle.has_other_members(), handle.node.limits_of(caller.user));
+        let home = slot.filter(|slot| is_stored && caller.database.lasting_home() == Some(*slot));
+        let is_wanted =
+            |home: &SlotId| handle.enter(handle.owner(*home)).core.tables.prefixes.wants(program.code.kind());
+        let watched = home.filter(is_wanted).map(|_| {
+            Box::new(ScriptRun::new(program.code.name(), argv.skip(3).iter().take(program.key_count)))
+        });
         let mut host = Host {
+            watched,
             handle,
             view,
             is_replicated,
@@ -132,6 +144,9 @@ impl Host<'_> {
         program.run(engine, argv, caller.version, &mut host, &mut reply);
         if !program.is_confined() {
             program.history().note(host.handle.now().mono_ns < began_ns + SLOW_RUN_NS);
+        }
+        if let Some((run, home)) = host.watched.take().zip(home) {
+            host.handle.enter(host.handle.owner(home)).core.tables.note_script((caller.database, home), &run);
         }
         if host.has_written && !is_replicated {
             host.suspender.wait(host.context.transaction().extend_to_destinations());
@@ -198,7 +213,9 @@ impl Host<'_> {
     }
 
     fn query(&mut self, command: OwnedCommand, out: &mut Vec<u8>) -> Result<(), Cow<'static, str>> {
-        if matches!(self.context.keyspace, Keyspace::Stored(_)) && command.database.home() != self.slot {
+        if matches!(self.context.keyspace, Keyspace::Stored(_))
+            && command.database.lasting_home() != self.slot
+        {
             return Err(self.outside_slot(OTHER_SLOT).into());
         }
         out.extend(self.suspender.wait(self.context.query(command, true)));
@@ -244,6 +261,9 @@ impl Host<'_> {
         }
         match self.session.relays() {
             true if self.context.caller.database.home().is_some() => TOO_LATE_FOR_DATABASE,
+            true if self.slot.is_some() && self.context.caller.database.lasting_home() == self.slot => {
+                SPREAD_KEY
+            }
             true => UNDECLARED,
             false => error,
         }
@@ -257,7 +277,7 @@ impl Host<'_> {
         target: Target,
     ) -> Result<(), &'static str> {
         let home = self.context.caller.database.home();
-        let is_mixed = self.context.caller.database.mixed().is_some();
+        let is_mixed = home.is_none() && !self.context.caller.database.is_sharded();
         match (target, self.slot) {
             _ if self.may_restart(Restart::ByRelay)
                 && crosses_databases(&self.handle, (spec, argv, self.context.caller.database)) =>
@@ -271,7 +291,7 @@ impl Host<'_> {
                     Err(OTHER_SLOT)
                 }
             }
-            // Only the client's node knows how to use several slots of a mixed database.
+            // Only the client's node knows how to use several slots of a mixed or partly sharded database.
             (Target::One(_, Scope::Slot, slot), own) if is_mixed => {
                 if own == Some(slot) {
                     Ok(())
@@ -351,13 +371,17 @@ impl Host<'_> {
                 self.check_slot(spec, argv, target).map_err(|error| self.outside_slot(error))?
             }
         }
-        let (had_effects, transaction) = (self.context.has_effects, self.context.transaction());
+        if let Some(run) = &mut self.watched {
+            run.call(spec, argv);
+        }
+        let (had_effects, database) = (self.context.has_effects, self.context.caller.database);
+        let transaction = self.context.transaction();
         let is_first_write = is_write(spec) && !transaction.has_begun;
         let grows = spec.flags_for(argv).contains(Flags::DENYOOM);
         let slots = || {
             spec.key_indices(argv).map(|index| match target {
                 Target::One(_, Scope::Slot, slot) => slot,
-                _ => key_slot(argv.get(index)),
+                _ => database.slot_of(argv.get(index)),
             })
         };
         if is_first_write || grows {

@@ -22,6 +22,26 @@ pub(crate) enum Code {
     Function(Rc<Function>),
 }
 
+impl Code {
+    /// A script's digest, or a function's name.
+    pub(super) fn name(&self) -> String {
+        match self {
+            Self::Script(script) => script.sha().to_string(),
+            Self::Function(function) => function.name().into(),
+        }
+    }
+
+    /// A number that tells it from most others.
+    pub(super) fn kind(&self) -> u64 {
+        match self {
+            Self::Script(script) => script.sha().short(),
+            Self::Function(function) => {
+                function.name().bytes().fold(0, |sum, byte| sum.rotate_left(5) ^ u64::from(byte))
+            }
+        }
+    }
+}
+
 /// What a command runs.
 pub(crate) struct Program {
     pub(crate) code: Code,

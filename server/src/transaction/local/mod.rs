@@ -271,7 +271,7 @@ impl Transaction {
     /// Whether a shard of these slots, or without slots this thread's shard, is out of memory.
     pub(crate) fn is_out_of_memory(&self, slots: impl Iterator<Item = SlotId>) -> bool {
         let (handle, database) = (&self.handle, self.caller.database);
-        let mut slots = slots.map(|slot| database.place(slot)).chain(database.home()).peekable();
+        let mut slots = slots.chain(database.home()).peekable();
         let own = slots.peek().is_none().then(|| handle.first_slot());
         slots.chain(own).any(|slot| match (handle.owner(slot), self.inline_shard()) {
             (shard, Some(inline)) if shard != inline => handle.was_out_of_memory(shard),
@@ -292,7 +292,7 @@ impl Transaction {
         slots: impl Iterator<Item = SlotId>,
         grows: bool,
     ) -> Result<(), Refusal> {
-        for slot in slots.map(|slot| self.caller.database.place(slot)) {
+        for slot in slots {
             let Err(refusal) = self.check_disks(slot) else { continue };
             let used_reserve = &self.handle.node.shards[self.handle.owner(slot).index()].script_used_reserve;
             if self.has_begun {

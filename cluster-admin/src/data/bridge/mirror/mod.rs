@@ -16,7 +16,7 @@ use anyhow::{Context as _, Result, bail};
 use carousel_commands::{
     Effect, EffectIter, KeyRole, SlotKeys, Tables, key_role, relocation_mark, role_subject,
 };
-use carousel_protocol::{Database, ShardId, SlotId, key_slot};
+use carousel_protocol::{Database, ShardId, SlotId};
 use carousel_store::{EntryRef, KeyHasher, rdb};
 
 use self::held::Held;
@@ -95,12 +95,8 @@ struct Data {
 }
 
 impl Data {
-    fn home(&self, database: Database) -> Option<SlotId> {
-        self.definitions.homes.get(&database.get()).copied()
-    }
-
     fn slot_of(&self, database: Database, key: &[u8]) -> SlotId {
-        self.home(database).unwrap_or_else(|| key_slot(key))
+        self.definitions.route(database).slot_of(key)
     }
 
     /// False for coordination state, for keys that end with a session, and for unfinished copies in another slot than their own.
@@ -295,7 +291,7 @@ impl Mirror {
         let numbers = self.definitions().homes.keys().chain(definitions.homes.keys());
         let moved: BTreeSet<_> = numbers
             .filter_map(|number| Database::new(*number))
-            .filter(|database| self.data.home(*database).as_ref() != definitions.homes.get(&database.get()))
+            .filter(|database| self.definitions().route(*database) != definitions.route(*database))
             .collect();
         for &database in &moved {
             SlotId::all().try_for_each(|slot| self.remember_keys(slot, database))?;

@@ -12,6 +12,7 @@ use carousel_protocol::SlotId;
 use carousel_protocol::balance::{Measure, TOP_COUNT_MAX};
 use carousel_protocol::command_table::{CommandId, CommandSpec};
 use carousel_protocol::mode_change::FollowedLayout;
+use carousel_protocol::prefixes::{DatabaseRules, PREFIXES_MAX, Rule};
 use carousel_protocol::resp::{Argv, Version};
 use carousel_settings::SettingsChange;
 pub use function::FunctionRequest;
@@ -122,8 +123,10 @@ pub enum ControlRequest {
     },
     /// `CAROUSEL SETTINGS [SET name value... | UNSET name...]`
     Settings(SettingEdits),
-    /// `CAROUSEL DATABASE [STANDALONE | SHARDED | SHARD number... | UNSHARD number[:slot]...] [EVICT] [DRYRUN]`
+    /// `CAROUSEL DATABASE [STANDALONE | SHARDED | SHARD number... [ONLY | EXCEPT count prefix...] | UNSHARD number[:slot]...] [EVICT] [DRYRUN]`
     Databases {
+        /// Which of their keys are to be spread.
+        rule: Rule,
         /// The default only lists the databases. A mode of the cluster applies to all of them.
         wanted: WantedModes,
         /// A full cache may evict keys for the change.
@@ -135,8 +138,10 @@ pub enum ControlRequest {
     ModeChange,
     /// `CAROUSEL DATABASE CANCEL`
     CancelModeChange,
-    /// `CAROUSEL DATABASE FOLLOW json`, with the `homes` and the `change` of a cut of a standby's source
-    FollowModes(Box<FollowedLayout>),
+    /// `CAROUSEL DATABASE FOLLOW json [json]`, with the `homes` and the `change` of a cut of a standby's source, and then its rules
+    FollowModes(Box<(FollowedLayout, Option<DatabaseRules>)>),
+    /// `CAROUSEL PREFIXES [prefix...]`
+    Prefixes(Vec<String>),
     /// `CAROUSEL DATABASE PAUSE`
     PauseStandby,
     /// `CAROUSEL CREATE STANDALONE`, followed by the arguments of [`Self::Create`]
@@ -147,6 +152,8 @@ pub enum ControlRequest {
     Cut(Option<(Follower, u64)>),
     /// The same with `LAYOUT` at its end
     CutWithLayout(Option<(Follower, u64)>),
+    /// Either of those with `RULES` at its end, and whether it has `LAYOUT`
+    CutWithRules(Option<(Follower, u64)>, bool),
     /// `CAROUSEL INDEXES`, or a change by `CAROUSEL SETINDEXES`, a search command or a flush
     Indexes(Option<IndexChange>),
     /// `CAROUSEL STATUS`
@@ -357,6 +364,14 @@ impl ControlRequest {
                 Err(error) => Err(format!("ERR the indexes are not as CAROUSEL INDEXES gives them: {error}")),
             },
             [] if is(sub, "FEED") => Ok(Self::FeedSources),
+            _ if is(sub, "PREFIXES") && rest.len() <= PREFIXES_MAX => Ok(Self::Prefixes(rest)),
+            [words @ .., last] if is(sub, "CUT") && last.eq_ignore_ascii_case("RULES") => {
+                let with_layout = words.last().is_some_and(|word| word.eq_ignore_ascii_case("LAYOUT"));
+                Ok(Self::CutWithRules(
+                    parse_follower(&words[..words.len() - usize::from(with_layout)])?,
+                    with_layout,
+                ))
+            }
             [] | [_, _] if is(sub, "CUT") => parse_follower(&rest).map(Self::Cut),
             [words @ .., last] if is(sub, "CUT") && last.eq_ignore_ascii_case("LAYOUT") => {
                 parse_follower(words).map(Self::CutWithLayout)
@@ -409,13 +424,17 @@ fn parse_databases(words: &[String]) -> Result<Option<ControlRequest>, String> {
         [word] if word.eq_ignore_ascii_case("CHANGE") => return Ok(Some(ControlRequest::ModeChange)),
         [word] if word.eq_ignore_ascii_case("CANCEL") => return Ok(Some(ControlRequest::CancelModeChange)),
         [word] if word.eq_ignore_ascii_case("PAUSE") => return Ok(Some(ControlRequest::PauseStandby)),
-        [word, json] if word.eq_ignore_ascii_case("FOLLOW") => {
-            let layout =
-                serde_json::from_str(json).map_err(|error| format!("ERR that is no layout: {error}"))?;
-            return Ok(Some(ControlRequest::FollowModes(layout)));
+        [word, json, rules @ ..] if word.eq_ignore_ascii_case("FOLLOW") && rules.len() < 2 => {
+            let no_layout = |error| format!("ERR that is no layout: {error}");
+            let layout = serde_json::from_str(json).map_err(no_layout)?;
+            let rules =
+                rules.first().map(|json| serde_json::from_str(json)).transpose().map_err(no_layout)?;
+            return Ok(Some(ControlRequest::FollowModes(Box::new((layout, rules)))));
         }
         _ => {}
     }
+    let (words, rule) = split_rule(words)?;
+    let words = &words[..];
     let (words, dry_run) = split_dry_run(words);
     let (words, may_evict) = match words {
         [words @ .., last] if !words.is_empty() && last.eq_ignore_ascii_case("EVICT") => (words, true),
@@ -442,7 +461,29 @@ fn parse_databases(words: &[String]) -> Result<Option<ControlRequest>, String> {
             }
         }
     }
-    Ok(Some(ControlRequest::Databases { wanted, may_evict, dry_run }))
+    let rule = rule.unwrap_or(if wanted.is_unsharded { Rule::NONE } else { Rule::ALL });
+    Ok(Some(ControlRequest::Databases { wanted, rule, may_evict, dry_run }))
+}
+
+/// Takes `ONLY count prefix...` or `EXCEPT count prefix...` out of the arguments of `CAROUSEL DATABASE SHARD`.
+fn split_rule(words: &[String]) -> Result<(Vec<String>, Option<Rule>), String> {
+    let is_keyword =
+        |word: &String| ["ONLY", "EXCEPT"].iter().any(|keyword| word.eq_ignore_ascii_case(keyword));
+    let Some(at) = words.iter().position(is_keyword).filter(|_| words[0].eq_ignore_ascii_case("SHARD"))
+    else {
+        return Ok((words.into(), None));
+    };
+    let count = words.get(at + 1).and_then(|count| count.parse().ok()).filter(|count| *count > 0);
+    let (prefixes, rest) =
+        count.and_then(|count| words[at + 2..].split_at_checked(count)).ok_or("ERR syntax error")?;
+    if rest.iter().any(is_keyword) {
+        return Err("ERR a database takes either ONLY or EXCEPT, once".into());
+    } else if prefixes.iter().any(|prefix| prefix.contains(char::REPLACEMENT_CHARACTER)) {
+        return Err("ERR a prefix must be text in UTF-8".into());
+    }
+    let rule =
+        if words[at].eq_ignore_ascii_case("ONLY") { Rule::Only } else { Rule::Except }(prefixes.into());
+    Ok(([&words[..at], rest].concat(), Some(rule.checked().map_err(|error| format!("ERR {error}"))?)))
 }
 
 /// The subcommands of `CAROUSEL` that move slots or change the membership; `None` for any other.

@@ -1,4 +1,4 @@
-//! Which databases are unsharded.
+//! Which databases are unsharded or partly sharded.
 //!
 //! A [`ModeChange`] changes modes. Peer protocol 7 has a [`Relocation`] instead. Below that, only an empty database may change: the
 //! proposer closes it, has every member count its keys, and sets the mode if nothing else in the state has changed meanwhile.
@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use carousel_protocol::mode_change::Split;
+use carousel_protocol::prefixes::{DatabaseRules, Division, Rule, Rules};
 use carousel_protocol::{Database, NodeId, ShardId, SlotId};
 use serde::{Deserialize, Serialize};
 
@@ -17,8 +18,12 @@ use super::relocation::{ANOTHER_CHANGE, Relocation, RelocationChange, Relocation
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct DatabaseModes {
-    /// The slot of each unsharded database.
+    /// The home of each unsharded or partly sharded database.
     pub homes: BTreeMap<u16, SlotId>,
+    /// The rule of each partly sharded one. For a database of the running change, it is the last that applied to all its keys.
+    pub rules: BTreeMap<u16, Rules>,
+    /// Counts the moments at which keys have changed their slots by a rule. A `SCAN` starts again after each.
+    pub rule_switches: u64,
     /// The running change of modes.
     pub change: Option<ModeChange>,
     /// The databases that take no writes, because their mode is being changed as older nodes do it.
@@ -60,13 +65,38 @@ pub enum DatabaseChange {
 }
 
 impl DatabaseModes {
-    /// The database as requests must name it: with its home if it is unsharded, and also its frontier if it is mixed.
+    /// The database as requests must name it: with its home, its frontier and its rules, if it has them.
     #[inline]
     pub fn route(&self, database: Database) -> Database {
-        match self.split_of(database.get()) {
-            Some(split) => split.route(database),
-            None => database.with_home(self.homes.get(&database.get()).copied()),
+        if self.change.is_none() && self.rules.is_empty() {
+            return database.with_home(self.homes.get(&database.get()).copied());
         }
+        self.division_of(database.get()).map_or(database.plain(), |division| division.route(database))
+    }
+
+    /// Where the keys of a database are. `None` if it is sharded, and does not change.
+    pub fn division_of(&self, number: u16) -> Option<Division> {
+        self.change.as_ref().and_then(|change| change.division_of(number)).or_else(|| {
+            let rules = self.rules.get(&number).copied().unwrap_or_default();
+            Some(Division { split: Split::new(*self.homes.get(&number)?, true), rules })
+        })
+    }
+
+    /// Which keys of a database are spread, unless it is changing.
+    pub fn rule_of(&self, number: u16) -> &'static Rule {
+        match (self.rules.get(&number), self.homes.contains_key(&number)) {
+            (Some(rules), _) => rules.narrow(),
+            (None, true) => Rules::default().narrow(),
+            (None, false) => Rules::default().wide(),
+        }
+    }
+
+    /// The rules of all databases, for those who copy their slots.
+    pub fn all_rules(&self) -> DatabaseRules {
+        let mut all = DatabaseRules::default();
+        all.rules.clone_from(&self.rules);
+        all.changing_rules = self.change.as_ref().map(|change| change.rules.clone()).unwrap_or_default();
+        all
     }
 
     /// Where the keys of a database are, if it is part of the running change.
@@ -75,7 +105,7 @@ impl DatabaseModes {
         self.change.as_ref()?.layout.databases.get(&number).copied()
     }
 
-    /// The databases that are unsharded or mixed, as [`Self::route`] gives them. They ascend by number.
+    /// The databases that are not sharded, as [`Self::route`] gives them. They ascend by number.
     pub fn not_sharded(&self) -> Vec<Database> {
         let changing = self.change.iter().flat_map(|change| change.layout.databases.keys());
         let numbers: BTreeSet<_> = self.homes.keys().chain(changing).copied().collect();

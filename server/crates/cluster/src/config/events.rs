@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use carousel_protocol::{NodeId, SlotRun};
 
-use super::{ClusterState, MemberStatus, PlanState, StoppedPlan};
+use super::{ClusterState, DatabaseModes, MemberStatus, PlanState, StoppedPlan};
 
 /// One line for the log.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -22,6 +22,7 @@ pub fn events_between(old: &ClusterState, new: &ClusterState) -> Vec<ClusterEven
     let mut events = Vec::new();
     member_events(old, new, &mut events);
     failover_events(old, new, &mut events);
+    events.extend(mode_event(&old.databases, &new.databases).map(ClusterEvent::Notice));
     let (old_plan, new_plan) = (old.plan.as_ref(), new.plan.as_ref());
     if old_plan.map(|plan| plan.id) != new_plan.map(|plan| plan.id) {
         let stopped = |plan: &&PlanState| new.stopped.as_ref().filter(|stopped| stopped.id == plan.id);
@@ -63,6 +64,21 @@ pub fn events_between(old: &ClusterState, new: &ClusterState) -> Vec<ClusterEven
         )));
     }
     events
+}
+
+/// A standby's changes are those of its source, and make no events.
+fn mode_event(old: &DatabaseModes, new: &DatabaseModes) -> Option<String> {
+    let [before, after] = [old, new].map(|modes| modes.change.as_ref().filter(|change| !change.is_followed));
+    let change = after.or(before).filter(|change| !change.layout.databases.is_empty())?;
+    let what = match (before, after) {
+        (Some(before), Some(after)) if before.is_cancelled == after.is_cancelled => return None,
+        (Some(_), Some(after)) if after.is_cancelled => "is cancelled, and goes back",
+        (Some(_), Some(_)) => "is resumed, and goes on",
+        (None, _) => "has begun,",
+        (_, None) => "is done,",
+    };
+    let numbers: Vec<_> = change.layout.databases.keys().take(16).map(u16::to_string).collect();
+    Some(format!("a change of mode {what} to {} (databases: {})", change.goal_text(), numbers.join(", ")))
 }
 
 fn member_events(old: &ClusterState, new: &ClusterState, events: &mut Vec<ClusterEvent>) {

@@ -9,7 +9,8 @@ mod tests;
 use std::collections::BTreeMap;
 
 use carousel_protocol::mode_change::{ChangeLayout, ChangeStatus, Split};
-use carousel_protocol::{Epoch, SlotId};
+use carousel_protocol::prefixes::{DatabaseRules, Division, Divisions, Rule, Rules};
+use carousel_protocol::{Database, Epoch, SlotId};
 use serde::{Deserialize, Serialize};
 
 use super::relocation::{ANOTHER_CHANGE, RELOCATION_DISTURBED, WantedModes};
@@ -25,6 +26,9 @@ pub const NO_CHANGE: &str = "no database is changing its mode";
 pub struct ModeChange {
     /// Its databases, and their direction.
     pub layout: ChangeLayout,
+    /// For those that have prefixes before or after it: which keys move.
+    #[serde(default)]
+    pub rules: BTreeMap<u16, Rules>,
     /// Whether the cluster was standalone before it.
     pub began_standalone: bool,
     /// Whether the cluster is standalone after it.
@@ -115,6 +119,17 @@ pub enum ChangeEntry {
         /// As in [`Transition::Pause`].
         limit_ms: u32,
     },
+    /// As `Begin`, with the rules that some of the databases are to get. `is_unsharded` then says that keys return to their homes.
+    BeginWithRules(WantedModes, ChangeOptions, BTreeMap<u16, Rule>),
+    /// As `Follow`, for a source with prefixes.
+    FollowWithRules {
+        /// The homes.
+        homes: BTreeMap<u16, SlotId>,
+        /// The source's running change.
+        change: Option<ChangeLayout>,
+        /// The prefixes of both.
+        rules: DatabaseRules,
+    },
 }
 
 /// A step from one stage to another.
@@ -147,6 +162,7 @@ impl ModeChange {
     fn new(layout: ChangeLayout, modes: &DatabaseModes, version: u64) -> Self {
         Self {
             layout,
+            rules: BTreeMap::new(),
             began_standalone: modes.is_standalone,
             ends_standalone: modes.is_standalone,
             options: ChangeOptions::default(),
@@ -174,6 +190,29 @@ impl ModeChange {
         }
     }
 
+    /// Where the keys of one of its databases are.
+    pub fn division_of(&self, number: u16) -> Option<Division> {
+        let rules = self.rules.get(&number).copied().unwrap_or_default();
+        Some(Division { split: *self.layout.databases.get(&number)?, rules })
+    }
+
+    /// The same for all.
+    pub fn divisions(&self) -> Divisions {
+        Divisions::new(&self.layout, &self.rules)
+    }
+
+    /// The rule with which one of its databases ends.
+    pub fn last_rule_of(&self, number: u16) -> Option<&'static Rule> {
+        let rules = self.division_of(number)?.rules;
+        Some(if self.layout.unshards { rules.narrow() } else { rules.wide() })
+    }
+
+    /// Whether its databases and the cluster have the modes that it leads to.
+    pub fn has_ended_in(&self, modes: &DatabaseModes) -> bool {
+        self.layout.databases.keys().all(|number| self.last_rule_of(*number) == Some(modes.rule_of(*number)))
+            && modes.is_standalone == self.ends_standalone
+    }
+
     /// The frontier at which its databases end.
     pub fn goal(&self) -> u16 {
         if self.layout.unshards { 0 } else { SlotId::COUNT }
@@ -194,11 +233,20 @@ impl ModeChange {
         self.layout.databases.values().all(|split| split.frontier == self.goal())
     }
 
+    /// The mode that its databases get, in words.
+    pub fn goal_text(&self) -> String {
+        let status = self.status();
+        status.rules.first().map_or(status.mode.clone(), |(_, rule)| format!("partly sharded, {rule}"))
+    }
+
     /// As operators see it.
     pub fn status(&self) -> ChangeStatus {
         let mut status = ChangeStatus::default();
         status.databases = self.layout.databases.keys().copied().collect();
         status.mode = if self.layout.unshards { "unsharded" } else { "sharded" }.into();
+        let last_rules =
+            self.rules.keys().filter_map(|number| Some((*number, self.last_rule_of(*number)?.clone())));
+        status.rules = last_rules.filter(|(_, rule)| !rule.prefixes().is_empty()).collect();
         status.is_cancelled = self.is_cancelled;
         status.bytes_done = self.progress.bytes_done;
         status.bytes_total = self.progress.bytes_total;
@@ -222,11 +270,18 @@ impl DatabaseModes {
             change.layout.databases.iter_mut().filter(|(_, split)| !split.piece().is_empty())
         {
             std::mem::swap(&mut split.frontier, &mut split.other_frontier);
-            match split.frontier {
-                0 => self.homes.insert(*number, split.home),
-                _ => self.homes.remove(number),
+            let rules = change.rules.get(number).copied().unwrap_or_default();
+            let route = Division { split: *split, rules }.route(Database::MAIN);
+            match route.home().is_some() || route.rules().is_some() {
+                true => self.homes.insert(*number, split.home),
+                false => self.homes.remove(number),
             };
-            if revision > 0 {
+            if matches!(split.frontier, 0 | SlotId::COUNT) {
+                self.rules.remove(number);
+                self.rules.extend(route.rules().map(|rules| (*number, rules)));
+            }
+            self.rule_switches += u64::from(rules.has_prefixes());
+            if revision > 0 && rules.moves_sessions() {
                 let floor = self.revision_floors.entry(*number).or_default();
                 *floor = revision.max(*floor) + 1;
             }
@@ -237,18 +292,31 @@ impl DatabaseModes {
 }
 
 impl ClusterState {
-    /// The change that would begin now.
-    pub fn mode_change_for(&self, wanted: &WantedModes, options: ChangeOptions) -> ModeChange {
-        let modes = &self.databases;
-        let homes = if wanted.is_unsharded { &self.homes_for(wanted) } else { &modes.homes };
-        let changing = homes.iter().filter(|(number, _)| {
-            wanted.numbers.contains(number) && modes.homes.contains_key(number) != wanted.is_unsharded
-        });
-        let databases = changing.map(|(number, home)| (*number, Split::new(*home, !wanted.is_unsharded)));
-        let layout = ChangeLayout { unshards: wanted.is_unsharded, databases: databases.collect() };
+    /// The change that would begin now. A database without an entry in `goals` becomes sharded or unsharded. One whose keys would
+    /// have to move against the direction is left out.
+    pub fn mode_change_for(
+        &self,
+        wanted: &WantedModes,
+        options: ChangeOptions,
+        goals: &BTreeMap<u16, Rule>,
+    ) -> ModeChange {
+        let (modes, unshards, new_homes) = (&self.databases, wanted.is_unsharded, self.homes_for(wanted));
+        let (mut layout, mut rules) = (ChangeLayout { unshards, ..ChangeLayout::default() }, BTreeMap::new());
+        for &number in &wanted.numbers {
+            let (present, ends) = (modes.rule_of(number), Rules::default());
+            let goal = goals.get(&number).unwrap_or(if unshards { ends.narrow() } else { ends.wide() });
+            let (narrow, wide) = if unshards { (goal, present) } else { (present, goal) };
+            let home = modes.homes.get(&number).or(new_homes.get(&number));
+            if let Some(home) = home.filter(|_| narrow != wide && narrow.is_within(wide)) {
+                layout.databases.insert(number, Split::new(*home, !unshards));
+                rules
+                    .extend(Some((number, Rules::between(narrow, wide))).filter(|(_, it)| it.has_prefixes()));
+            }
+        }
         ModeChange {
             ends_standalone: wanted.is_standalone.unwrap_or(modes.is_standalone),
             options,
+            rules,
             ..ModeChange::new(layout, modes, self.version)
         }
     }
@@ -266,13 +334,17 @@ impl ClusterState {
         let version = self.version;
         match (entry, &mut self.databases.change) {
             (ChangeEntry::Begin(wanted, options), _) => {
-                if self.databases.is_changing() {
-                    return Err(ANOTHER_CHANGE.into());
-                }
-                self.databases.change = Some(self.mode_change_for(wanted, *options));
-                self.databases.closed_at = version;
+                self.begin_change(wanted, *options, &BTreeMap::new())?
             }
-            (ChangeEntry::Follow { homes, change }, _) => self.follow_layout(homes, change.as_ref())?,
+            (ChangeEntry::BeginWithRules(wanted, options, goals), _) => {
+                self.begin_change(wanted, *options, goals)?
+            }
+            (ChangeEntry::Follow { homes, change }, _) => {
+                self.follow_layout(homes, change.as_ref(), &DatabaseRules::default())?
+            }
+            (ChangeEntry::FollowWithRules { homes, change, rules }, _) => {
+                self.follow_layout(homes, change.as_ref(), rules)?
+            }
             (&ChangeEntry::PauseStandby { limit_ms }, _) => self.pause_standby(limit_ms)?,
             (_, None) => return Err(NO_CHANGE.into()),
             (ChangeEntry::Advance(stage_at, _), Some(change)) if *stage_at != change.stage_at => {
@@ -291,6 +363,20 @@ impl ClusterState {
                 }
             }
         }
+        Ok(())
+    }
+
+    fn begin_change(
+        &mut self,
+        wanted: &WantedModes,
+        options: ChangeOptions,
+        goals: &BTreeMap<u16, Rule>,
+    ) -> Result<(), String> {
+        if self.databases.is_changing() {
+            return Err(ANOTHER_CHANGE.into());
+        }
+        self.databases.change = Some(self.mode_change_for(wanted, options, goals));
+        self.databases.closed_at = self.version;
         Ok(())
     }
 
@@ -340,8 +426,9 @@ impl ClusterState {
 
     /// The layout stays as it is. Without a running change, the pause belongs to one that moves no database.
     fn pause_standby(&mut self, limit_ms: u32) -> Result<(), String> {
-        let DatabaseModes { homes, change, .. } = self.databases.clone();
-        self.follow_layout(&homes, Some(&change.map(|change| change.layout).unwrap_or_default()))?;
+        let (rules, DatabaseModes { homes, change, .. }) =
+            (self.databases.all_rules(), self.databases.clone());
+        self.follow_layout(&homes, Some(&change.map(|change| change.layout).unwrap_or_default()), &rules)?;
         let change = self.databases.change.as_mut().expect("it follows a layout");
         (change.stage, change.pause_ms) = (ChangeStage::Draining, limit_ms);
         Ok(())
@@ -351,14 +438,18 @@ impl ClusterState {
         &mut self,
         homes: &BTreeMap<u16, SlotId>,
         layout: Option<&ChangeLayout>,
+        rules: &DatabaseRules,
     ) -> Result<(), String> {
         let modes = &mut self.databases;
         if modes.is_changing() && modes.change.is_none() {
             return Err(ANOTHER_CHANGE.into());
         }
+        modes.rule_switches += u64::from(!rules.is_empty());
         modes.homes.clone_from(homes);
+        modes.rules.clone_from(&rules.rules);
         modes.closed_at = self.version;
         modes.change = layout.map(|layout| ModeChange {
+            rules: rules.changing_rules.clone(),
             is_followed: true,
             stage: ChangeStage::Sweeping,
             ..ModeChange::new(layout.clone(), modes, self.version)

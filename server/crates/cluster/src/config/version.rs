@@ -5,7 +5,7 @@
 
 use std::fmt;
 
-use super::{ClusterState, ConfigCommand, DatabaseChange};
+use super::{ChangeEntry, ClusterState, ConfigCommand, DatabaseChange};
 
 /// The newest peer protocol that this build speaks.
 pub const PEER_VERSION: u16 = 9;
@@ -91,6 +91,8 @@ pub enum Feature {
     OffersOnLinks,
     /// Batches of published messages on the links between shards.
     MessagesOnLinks,
+    /// Partly sharded databases, summaries of prefixes, and changes of mode that keep the usage data of keys.
+    Prefixes,
 }
 
 impl Feature {
@@ -124,7 +126,7 @@ impl Feature {
             | Self::OnlineModeChange
             | Self::ServerScope
             | Self::RelayedQuorum => 8,
-            Self::RangeRemovals | Self::OffersOnLinks | Self::MessagesOnLinks => 9,
+            Self::RangeRemovals | Self::OffersOnLinks | Self::MessagesOnLinks | Self::Prefixes => 9,
         }
     }
 
@@ -157,6 +159,7 @@ impl Feature {
             Self::OnlineModeChange => "Changes of mode in pieces",
             Self::RangeRemovals => "Records of ranges",
             Self::OffersOnLinks => "Offers without a call",
+            Self::Prefixes => "Sharding by prefix",
             Self::MessagesOnLinks => "Batches of messages between shards",
             Self::NoFlush => "Sessions with NOFLUSH",
             Self::OneServer => "Ordered messages and tracking options across nodes",
@@ -258,6 +261,9 @@ impl ConfigCommand {
             Self::ChangeDatabases(DatabaseChange::Begin(..) | DatabaseChange::Advance(..)) => {
                 Some(Feature::Relocation)
             }
+            Self::ChangeDatabases(DatabaseChange::Online(
+                ChangeEntry::BeginWithRules(..) | ChangeEntry::FollowWithRules { .. },
+            )) => Some(Feature::Prefixes),
             Self::ChangeDatabases(DatabaseChange::Online(_)) => Some(Feature::OnlineModeChange),
             Self::ChangeDatabases(_) => Some(Feature::Unsharded),
             Self::ChangeIndexes(_) => Some(Feature::Search),

@@ -19,7 +19,7 @@ fn case(options: ChangeOptions) -> Case {
     let wanted = WantedModes { numbers: [1, 2, 3].into(), is_unsharded: true, ..WantedModes::default() };
     let large = Size { bytes: TOTAL, by_slot: vec![SLOT_BYTES; SlotId::COUNT.into()] };
     let sizes = [(1, large), (2, Size { bytes: 100, by_slot: Vec::new() })].into();
-    Case { change: state.mode_change_for(&wanted, options), state, sizes }
+    Case { change: state.mode_change_for(&wanted, options, &Default::default()), state, sizes }
 }
 
 impl Case {

@@ -6,7 +6,7 @@ use std::ops::Range;
 
 use carousel_protocol::command_table::{CommandId, CommandSpec};
 use carousel_protocol::resp::{Argv, ReplyWriter, Version};
-use carousel_protocol::{Database, SlotId, key_slot};
+use carousel_protocol::{Database, SlotId};
 use carousel_store::{Stream, StreamId, Type, Value, View};
 
 use super::double::read_c_double;
@@ -106,8 +106,12 @@ pub fn is_move(spec: &CommandSpec) -> bool {
 
 /// The slots of the keys that may be lists behind a command and were none before: somebody may wait for the elements. What changes all keys
 /// of the node is not among them, and neither is what needs a list that is there.
-pub fn filled_slots(spec: &'static CommandSpec, argv: Argv<'_>) -> impl Iterator<Item = SlotId> {
-    some_keys(spec, argv, lists_filled(spec)).map(move |index| key_slot(argv.get(index)))
+pub fn filled_slots(
+    spec: &'static CommandSpec,
+    argv: Argv<'_>,
+    database: Database,
+) -> impl Iterator<Item = SlotId> {
+    some_keys(spec, argv, lists_filled(spec)).map(move |index| database.slot_of(argv.get(index)))
 }
 
 /// The indices of the keys that may be lists or sorted sets behind a command and were none before.

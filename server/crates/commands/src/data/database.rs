@@ -8,6 +8,7 @@ use carousel_store::{EntryRef, ScanPosition};
 
 use super::coordination::{Spared, reset_for_flush, reset_for_swap};
 use super::exec::{Exec, Outcome, database_number, integer};
+use super::home::start_of_pattern;
 use crate::error::CommandError;
 use crate::glob::{Case, glob_match};
 use crate::keyspace::dice::draw;
@@ -67,7 +68,11 @@ fn reply_keys(
 /// `KEYS pattern`
 pub(super) fn keys(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     let pattern = argv.get(1);
-    let slots = slots_of_database(exec);
+    let database = exec.tables.modes.route(exec.database);
+    let slots = match database.lasting_home().filter(|_| database.keeps_at_home(start_of_pattern(pattern))) {
+        Some(home) => Vec::from_iter((exec.owned)(home).then_some(home)),
+        None => slots_of_database(exec),
+    };
     let now_ms = exec.now.unix_ms;
     reply_keys(exec, slots.into_iter(), usize::MAX, &|entry| {
         let matches = pattern == b"*" || glob_match(pattern, entry.key(), Case::Sensitive);

@@ -16,6 +16,7 @@ mod extension;
 mod geo;
 mod hash;
 mod hash_expiry;
+pub(crate) mod home;
 pub(crate) mod hyperloglog;
 mod kernels;
 mod key;

@@ -41,6 +41,9 @@ const UNSHARDED: u64 = 1;
 /// Marks a cursor that counts the slots shard by shard, so that it says nothing of the lower slots. This bit is unused too.
 const BY_SHARD: u64 = 2;
 
+/// The low bits of a position that a [`RuledCursor`] takes for itself.
+const RULED_MASK: u64 = (1 << 10) - 1;
+
 /// Keys that a call looks at unless COUNT says otherwise.
 const COUNT_DEFAULT: usize = 10;
 
@@ -267,6 +270,29 @@ pub fn parse_cluster_cursor(text: &[u8]) -> Option<u64> {
     parse_scan_cursor(text).map(|cursor| if is_by_shard(cursor) { 0 } else { cursor })
 }
 
+/// A scan over a partly sharded database takes each slot as a whole, so its cursors are valid only until keys change their slots.
+/// They have both flags, and the number of such switches. In any other scan they stand for the beginning.
+#[derive(Clone, Copy)]
+pub struct RuledCursor(u64);
+
+impl RuledCursor {
+    /// For a cluster that has had so many switches.
+    pub fn after(switches: u64) -> Self {
+        Self((switches << 2 | BY_SHARD | UNSHARDED) & RULED_MASK)
+    }
+
+    /// The cursor for the shards, from the client's.
+    pub fn parse(self, text: &[u8]) -> Option<u64> {
+        parse_scan_cursor(text)
+            .map(|cursor| if cursor & RULED_MASK == self.0 { cursor & !RULED_MASK } else { 0 })
+    }
+
+    /// The cursor for the client, from a shard's.
+    pub fn mark(self, cursor: u64) -> u64 {
+        cursor | self.0
+    }
+}
+
 /// The cursor at the start of a slot, in a scan over a whole cluster. Such a scan takes the slots by their numbers.
 pub fn slot_cursor(slot: SlotId) -> u64 {
     u64::from(slot.get()) << POSITION_BITS
@@ -303,32 +329,36 @@ pub fn scan_slots(
     let (mut keys, mut visited) = (Vec::new(), 0);
     let is_in_home = scan_cursor_home(database, cursor).is_some();
     let first = scan_cursor_slot(cursor).filter(|_| database.mixed().is_some() || cursor & UNSHARDED != 0);
+    let reserved_bits = if database.rules().is_some() { RULED_MASK } else { 0 };
     for &slot in slots {
         let table = tables.table(slot, database);
         let start = if is_in_home { first.map_or(0, slot_cursor) | UNSHARDED } else { slot_cursor(slot) };
         // The home of a changing database has keys of several slots, and any slot may have strays.
         let is_filtered =
-            tables.modes.split_of(database).is_some() || !is_in_home && tables.modes.is_frozen(database);
+            tables.modes.division_of(database).is_some() || !is_in_home && tables.modes.is_frozen(database);
         let is_part = |key: &[u8]| match is_in_home {
             true => Some(key_slot(key)) >= first && !tables.modes.is_stray(slot, database, key),
+            false if reserved_bits != 0 => database.slot_of(key) == slot,
             false => key_slot(key) == slot,
         };
         let continues =
             scan_cursor_slot(cursor) == scan_cursor_slot(start) && cursor & UNSHARDED == start & UNSHARDED;
         let mut from = Some(if continues { position_of(cursor & !UNSHARDED) } else { ScanPosition::START });
         while let Some(position) = from.filter(|_| !table.is_empty()) {
-            if visited >= options.count {
+            // Only a table of millions of keys has positions with those bits.
+            if visited >= options.count && position_bits(position) & reserved_bits == 0 {
                 return Ok((keys, visited, Some(start | position_bits(position))));
             }
-            from = table.scan(tables.hasher(), position, options.count - visited, &mut |entry| {
-                visited += 1;
-                if options.wants_key(&entry)
-                    && !is_due(&entry, now_ms)
-                    && (!is_filtered || is_part(entry.key()))
-                {
-                    keys.push(entry.key().to_vec());
-                }
-            });
+            from =
+                table.scan(tables.hasher(), position, options.count.saturating_sub(visited), &mut |entry| {
+                    visited += 1;
+                    if options.wants_key(&entry)
+                        && !is_due(&entry, now_ms)
+                        && (!is_filtered || is_part(entry.key()))
+                    {
+                        keys.push(entry.key().to_vec());
+                    }
+                });
         }
     }
     Ok((keys, visited, None))

@@ -13,6 +13,7 @@ mod field_expiry;
 mod key_counts;
 pub(crate) mod local_slots;
 pub mod modes;
+pub mod prefixes;
 pub(crate) mod sampler;
 mod slot_set;
 pub(crate) mod stream_pieces;

@@ -1,9 +1,9 @@
 //! What a shard's commands must know of the modes of the databases.
 
-use carousel_protocol::mode_change::{ChangeLayout, Split};
+use carousel_protocol::prefixes::{Division, Divisions};
 use carousel_protocol::{Database, SlotId};
 
-/// The databases that are unsharded, mixed or frozen. All others are sharded.
+/// The databases that are frozen or not sharded.
 #[derive(Clone, Default)]
 pub struct Modes {
     /// Those databases, each with its home if it has one.
@@ -12,7 +12,7 @@ pub struct Modes {
     /// The tables hold copies of the keys of all slots, so a key may move between any two databases.
     spans_slots: bool,
     /// The running change of mode.
-    change: ChangeLayout,
+    change: Divisions,
     /// A flush has covered one of its databases.
     was_flushed: bool,
 }
@@ -26,7 +26,7 @@ impl Modes {
 
     /// The same during a change of mode. `was_flushed` is the first value of [`Self::was_flushed`].
     #[must_use]
-    pub fn changing(self, change: ChangeLayout, was_flushed: bool) -> Self {
+    pub fn changing(self, change: Divisions, was_flushed: bool) -> Self {
         Self { change, was_flushed, ..self }
     }
 
@@ -75,21 +75,20 @@ impl Modes {
     }
 
     /// The running change of mode. Without one, it has no databases.
-    pub fn change(&self) -> &ChangeLayout {
+    pub fn change(&self) -> &Divisions {
         &self.change
     }
 
     /// Where the keys of a database are, if it is part of that change.
     #[inline]
-    pub fn split_of(&self, database: Database) -> Option<Split> {
-        self.change.databases.get(&database.get()).copied()
+    pub fn division_of(&self, database: Database) -> Option<Division> {
+        self.change.of(database)
     }
 
     /// Whether a key in this slot is only a copy that a change of mode has made or left. Only that change may see or remove it.
     #[inline]
     pub fn is_stray(&self, slot: SlotId, database: Database, key: &[u8]) -> bool {
-        (!self.change.databases.is_empty() || !self.frozen.is_empty())
-            && self.is_stray_slowly(slot, database, key)
+        (!self.change.0.is_empty() || !self.frozen.is_empty()) && self.is_stray_slowly(slot, database, key)
     }
 
     #[inline(never)]
@@ -100,13 +99,12 @@ impl Modes {
 
     /// Whether all keys of a database in this slot are strays.
     pub fn has_only_strays(&self, slot: SlotId, database: Database) -> bool {
-        self.split_of(database).is_some_and(|split| !split.has_strays_at_home() && split.has_strays_in(slot))
+        self.division_of(database).is_some_and(|division| division.has_only_strays_in(slot))
     }
 
     /// Notes a flush of the databases that `is_flushed` selects.
     pub(crate) fn note_flush(&mut self, is_flushed: impl Fn(Database) -> bool) {
-        self.was_flushed |=
-            self.change.databases.keys().filter_map(|number| Database::new(*number)).any(is_flushed);
+        self.was_flushed |= self.change.0.keys().filter_map(|number| Database::new(*number)).any(is_flushed);
     }
 
     /// Whether a flush may have removed keys on only one side of the piece that is being copied.

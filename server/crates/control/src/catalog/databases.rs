@@ -10,6 +10,7 @@ use carousel_cluster::config::{
 use carousel_node::{NodeView, ShardSender};
 use carousel_protocol::NodeId;
 use carousel_protocol::admin::{DatabaseStatus, Databases};
+use carousel_protocol::prefixes::Rule;
 use carousel_shard::databases::DatabaseUsage;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -66,8 +67,8 @@ pub(crate) fn memory_warnings(state: &ClusterState, stats: &BTreeMap<NodeId, Nod
         let numbers = first_numbers(homes.map(|(number, _)| number));
         (!numbers.is_empty()).then(|| {
             format!(
-                "{} has used {percent} % of its memory for data, and holds unsharded databases ({}). Such a database cannot spread \
-                 to more nodes: raise maxmemory, and see 'database list'.",
+                "{} has used {percent} % of its memory for data, and holds unsharded databases ({}). Such a database does not spread \
+                 to more nodes by itself: raise maxmemory, or shard it. 'database shard N --dry-run' says how.",
                 state.address_of(*node),
                 numbers
             )
@@ -92,7 +93,7 @@ pub(crate) fn change_note(state: &ClusterState) -> Option<String> {
         let cancelled = if status.is_cancelled { "back " } else { "" };
         return Some(format!(
             "Databases are changing their mode {cancelled}to {} ({}), and serve meanwhile. {progress}",
-            status.mode,
+            change.goal_text(),
             first_numbers(&status.databases)
         ));
     }
@@ -109,10 +110,11 @@ fn first_numbers<'a>(numbers: impl IntoIterator<Item = &'a u16>) -> String {
 }
 
 impl Control {
-    /// Gives databases a mode, and lists all.
+    /// Gives databases a mode, in which the `rule` says which keys are spread. Lists all.
     pub(crate) async fn databases(
         &self,
         mut wanted: WantedModes,
+        rule: &Rule,
         may_evict: bool,
         dry_run: bool,
     ) -> Result<Databases> {
@@ -120,6 +122,9 @@ impl Control {
         let modes = &state.databases;
         if let Some(last) = wanted.numbers.last().filter(|last| **last >= count) {
             return Err(DatabaseError::Unknown { last: *last, count }.into());
+        }
+        if !rule.prefixes().is_empty() {
+            state.require(Feature::Prefixes)?;
         }
         if wanted.is_standalone.is_some() {
             state.require(Feature::Relocation)?;
@@ -129,14 +134,14 @@ impl Control {
             if dry_run {
                 return Err(DatabaseError::Busy.into());
             }
-            self.join_mode_change(&state, &wanted, may_evict).await?;
-            return self.list_databases().await;
+            self.join_mode_change(&state, (&wanted, rule), may_evict).await?;
+            // That may have been the first of two changes.
+            return Box::pin(self.databases(wanted, rule, may_evict, dry_run)).await;
         }
         wanted.is_standalone.take_if(|is_standalone| *is_standalone == modes.is_standalone);
         wanted.numbers.retain(|number| {
             let home = modes.homes.get(number);
-            home.is_some() != wanted.is_unsharded
-                || wanted.homes.get(number).is_some_and(|slot| Some(slot) != home)
+            modes.rule_of(*number) != rule || wanted.homes.get(number).is_some_and(|slot| Some(slot) != home)
         });
         if wanted.numbers.is_empty() && wanted.is_standalone.is_none() {
             return self.list_databases().await;
@@ -149,18 +154,15 @@ impl Control {
         if !state.supports(Feature::OnlineModeChange) {
             self.change_as_older_nodes_do(&state, wanted, dry_run).await?;
         } else if dry_run {
-            estimate = Some(self.rehearse_mode_change(&wanted, options).await?);
+            estimate = Some(self.rehearse_changes(&state, (&wanted, rule), options).await?);
         } else {
             // A database gets another home by way of being sharded.
-            let rehomed = wanted
-                .numbers
-                .iter()
-                .filter(|number| wanted.is_unsharded && modes.homes.contains_key(number));
+            let rehomed = wanted.numbers.iter().filter(|number| {
+                modes.homes.get(number).zip(wanted.homes.get(number)).is_some_and(|(old, new)| old != new)
+            });
             let first = WantedModes { numbers: rehomed.copied().collect(), ..WantedModes::default() };
-            if !first.numbers.is_empty() {
-                self.change_modes(&first, options).await?;
-            }
-            self.change_modes(&wanted, options).await?;
+            self.change_modes((&first, &Rule::ALL), options).await?;
+            self.change_modes((&wanted, rule), options).await?;
         }
         let mut list = self.list_databases().await?;
         list.estimate = estimate;
@@ -271,6 +273,8 @@ impl Control {
             let mut status = DatabaseStatus::default();
             (status.number, status.keys, status.bytes) = (number, usage.keys, usage.bytes);
             status.mode = if home.is_some() { "unsharded" } else { "sharded" }.into();
+            status.rule =
+                Some(state.databases.rule_of(number)).filter(|rule| !rule.prefixes().is_empty()).cloned();
             status.slot = home.map(|slot| slot.get());
             status.primary =
                 home.and_then(|slot| state.slots.run_of(*slot)).map(|run| state.address_of(run.primary()));
@@ -281,6 +285,7 @@ impl Control {
         );
         list.notes.extend(change_note(&state));
         list.changes_online = state.supports(Feature::OnlineModeChange);
+        list.takes_prefixes = state.supports(Feature::Prefixes);
         list.mode_change = state.databases.change.as_ref().map(|change| change.status());
         list.is_standalone = state.databases.is_standalone;
         if !list.is_standalone && !state.databases.homes.is_empty() && !self.view.settings().has_proxy_port()

@@ -71,6 +71,8 @@ pub(crate) enum Obstacle {
     Standby,
     #[error("open sessions (CO.OPEN) cannot move to other slots, and neither can their locks: {}", .0.join("; "))]
     Sessions(Vec<String>),
+    #[error("locks and tracked keys must stay with their sessions: {}", .0.join("; "))]
+    Locks(Vec<String>),
     #[error(
         "the keys do not fit on {node}: it needs {needed_mib} MiB for {what}, and has {free_mib} MiB free"
     )]
@@ -99,6 +101,7 @@ impl Obstacle {
             Self::Failback { .. } => "try again when 'status' shows it with its primary slots",
             Self::Standby => "change the source, or promote the standby",
             Self::Sessions(_) => "restart their clients, or stop those until the change has ended",
+            Self::Locks(_) => "keep their prefixes in the home, or stop their clients and delete those keys",
             Self::NoMemory { limit: MemoryLimit::Machine, .. } => "give its machine or container more memory",
             Self::NoMemory { limit: MemoryLimit::Maxmemory, .. } => "raise its maxmemory",
             Self::NoMemory { limit: MemoryLimit::Cache, .. } => {

@@ -146,7 +146,9 @@ impl Control {
                 self.found(command_for(placed_on), placed_on, true, &not_spread).await?;
                 let wanted = WantedModes { is_standalone: Some(true), ..wanted };
                 let options = ChangeOptions { prefers_one_piece: true, ..ChangeOptions::default() };
-                let unsharded = Box::pin(self.change_modes(&wanted, options)).await;
+                let unsharded =
+                    Box::pin(self.change_modes((&wanted, &carousel_protocol::prefixes::Rule::NONE), options))
+                        .await;
                 for node in nodes.iter().filter(|node| node.spec.id != self.me) {
                     let added = Box::pin(self.add_member(node.address.clone())).await;
                     added.map_err(|why| FoundingError::NotAdded {

@@ -159,7 +159,9 @@ impl<'a> Driver<'a> {
         let planned = Planner { state, sizes }.next_piece(change, &survey.rooms());
         let piece = match planned {
             Ok(piece) => piece,
-            Err(shortage) => return Err(survey.explain(&self.sender, state, shortage).await.into()),
+            Err(shortage) => {
+                return Err(survey.explain(&self.sender, (state, change), shortage).await.into());
+            }
         };
         let attempt = advance(control, change.stage_at, Transition::Copy(piece.frontiers)).await?;
         self.progress.lock().obstacle = None;

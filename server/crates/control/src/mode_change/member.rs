@@ -9,6 +9,7 @@ use carousel_commands::Scope;
 use carousel_node::metrics::process::free_disk_bytes;
 use carousel_node::{NodeView, ShardSender, ToShard, clock};
 use carousel_protocol::NodeId;
+use carousel_protocol::prefixes::Rules;
 use carousel_shard::mode_change::Facts;
 use futures::channel::oneshot;
 use futures::future::try_join_all;
@@ -54,6 +55,8 @@ pub(super) enum Task {
     Sync,
     /// Sync the logs, and report the facts for a change of these databases.
     Seal(BTreeSet<u16>),
+    /// As `Survey`, for a change with these rules.
+    SurveyWithRules(BTreeSet<u16>, BTreeMap<u16, Rules>),
 }
 
 /// What is not asked for has its default.
@@ -103,7 +106,7 @@ pub(super) async fn ask_those_up(control: &Control, task: Task) -> Result<(Answe
     let state = control.cluster()?;
     let timeout = match task {
         Task::Drain(patience) => patience + ANSWER_TIMEOUT,
-        Task::Confirm | Task::Survey(_) => 2 * ANSWER_TIMEOUT,
+        Task::Confirm | Task::Survey(_) | Task::SurveyWithRules(..) => 2 * ANSWER_TIMEOUT,
         Task::Sync | Task::Seal(_) => SYNC_TIMEOUT,
     };
     let request = NodeRequest::ModeChange(Question { version: state.version, task });
@@ -130,19 +133,23 @@ pub(super) async fn ask_all(control: &Control, task: Task) -> Result<Answers> {
 pub(crate) async fn answer(view: &NodeView, shards: &[ShardSender], question: Question) -> Option<Answer> {
     await_version(view, question.version).await?;
     let mut answer = Answer { has_clients: view.rates().commands >= CLIENTS_RATE_MIN, ..Answer::default() };
+    let survey = async |answer: &mut Answer, numbers, rules| {
+        answer.facts = facts_here(shards, &numbers, &rules).await?;
+        answer.room = Some(room_here(view, shards).await);
+        Some(())
+    };
     match question.task {
         // Shards get a state before it is published, and take their messages in order.
         Task::Confirm => _ = try_join_all(shards.iter().map(|shard| shard.ask(|_| ()))).await.ok()?,
-        Task::Survey(numbers) => {
-            answer.facts = facts_here(shards, &numbers).await?;
-            answer.room = Some(room_here(view, shards).await);
-        }
+        Task::Survey(numbers) => survey(&mut answer, numbers, BTreeMap::new()).await?,
+        Task::SurveyWithRules(numbers, rules) => survey(&mut answer, numbers, rules).await?,
         Task::Drain(patience) => {
             answer.has_old_requests = timeout(patience, drain(view, shards)).await.is_err()
         }
         Task::Sync => sync_logs(view, shards).await?,
         Task::Seal(numbers) => {
-            let (synced, facts) = tokio::join!(sync_logs(view, shards), facts_here(shards, &numbers));
+            let rules = view.map().state.databases.all_rules().changing_rules;
+            let (synced, facts) = tokio::join!(sync_logs(view, shards), facts_here(shards, &numbers, &rules));
             answer.facts = synced.and(facts)?;
         }
     }
@@ -170,10 +177,14 @@ pub(crate) async fn sync_logs(view: &NodeView, shards: &[ShardSender]) -> Option
     try_join_all(shards.iter().map(sync)).await.ok().map(drop)
 }
 
-pub(super) async fn facts_here(shards: &[ShardSender], numbers: &BTreeSet<u16>) -> Option<Facts> {
+pub(super) async fn facts_here(
+    shards: &[ShardSender],
+    numbers: &BTreeSet<u16>,
+    rules: &BTreeMap<u16, Rules>,
+) -> Option<Facts> {
     let of_shard = |shard: &ShardSender| {
-        let numbers = numbers.clone();
-        shard.ask(move |core| Facts::of(&core.tables, &numbers))
+        let (numbers, rules) = (numbers.clone(), rules.clone());
+        shard.ask(move |core| Facts::of(&core.tables, &numbers, &rules))
     };
     let mut all = Facts::default();
     try_join_all(shards.iter().map(of_shard)).await.ok()?.into_iter().for_each(|facts| all.merge(facts));

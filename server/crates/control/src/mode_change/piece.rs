@@ -138,7 +138,7 @@ impl<'a> Attempt<'a> {
             return Err(RequestError::Refused(FLUSHED.into()));
         }
         let revision = facts.revision;
-        check_sessions(facts)?;
+        check_sessions(facts, control.cluster()?.databases.change.as_ref())?;
         advance(control, frozen_at, Transition::Switch { revision }).await?;
         tracing::debug!(pause_ms = began.elapsed().as_millis(), "a piece has been switched");
         Ok(true)

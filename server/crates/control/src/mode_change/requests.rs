@@ -10,6 +10,7 @@ use carousel_cluster::planted::planted_limit;
 use carousel_protocol::SlotId;
 use carousel_protocol::admin::Databases;
 use carousel_protocol::mode_change::{ChangeEstimate, FollowedLayout};
+use carousel_protocol::prefixes::{DatabaseRules, Rule, Rules};
 use tokio::time::{Instant, timeout};
 
 use super::member::{Task, ask_those_up};
@@ -28,55 +29,72 @@ const STANDBY_PAUSE_MS: u32 = 3000;
 const STANDBY_DRAIN: Duration = Duration::from_millis(250);
 
 impl Control {
-    /// Checks that a change can begin, and that all its pieces will fit.
-    pub(crate) async fn rehearse_mode_change(
+    /// Checks that the changes towards a rule can begin, and that all their pieces will fit.
+    pub(crate) async fn rehearse_changes(
         &self,
-        wanted: &WantedModes,
+        state: &ClusterState,
+        (wanted, rule): (&WantedModes, &Rule),
         options: ChangeOptions,
     ) -> Result<ChangeEstimate> {
+        let (mut state, mut all) = (state.clone(), ChangeEstimate::default());
+        for goal in state.goals_for(wanted, rule) {
+            let change = state.mode_change_for(&goal.wanted, options, &goal.rules);
+            let estimate = self.rehearse(&change).await?;
+            all.pieces += estimate.pieces;
+            all.extra_bytes = all.extra_bytes.max(estimate.extra_bytes);
+            all.moved_bytes = Some(all.moved_bytes.unwrap_or(0) + estimate.moved_bytes.unwrap_or(0));
+            state.databases.rules.extend(goal.rules.iter().map(|(number, rule)| (*number, Rules::of(rule))));
+        }
+        Ok(all)
+    }
+
+    /// Checks that a change can begin, and that all its pieces will fit.
+    pub(crate) async fn rehearse(&self, change: &ModeChange) -> Result<ChangeEstimate> {
         let state = self.cluster()?;
-        let change = state.mode_change_for(wanted, options);
         let sender = Sender::new(self);
-        let survey = Survey::take(&sender, &change).await?;
-        let sizes = measure(&sender, &state, &change).await?;
+        let survey = Survey::take(&sender, change).await?;
+        let sizes = measure(&sender, &state, change).await?;
         if !sizes.is_empty() {
             survey.check_for_keys(self).await?;
         }
-        Ok(survey.rehearse(&sender, Planner { state: &state, sizes: &sizes }, &change).await?)
+        Ok(survey.rehearse(&sender, Planner { state: &state, sizes: &sizes }, change).await?)
     }
 
-    /// Begins a change, and waits for its end.
-    pub(crate) async fn change_modes(&self, wanted: &WantedModes, options: ChangeOptions) -> Result<()> {
-        self.rehearse_mode_change(wanted, options).await?;
-        let began = Instant::now();
-        let id = enter(self, ChangeEntry::Begin(wanted.clone(), options)).await?;
-        tracing::info!(databases = ?wanted.numbers, "changing the mode of databases while they serve");
-        self.await_modes(id, wanted).await?;
-        tracing::info!(ms = began.elapsed().as_millis(), "the databases have their new mode");
+    /// Makes the changes towards a rule, and waits for their end.
+    pub(crate) async fn change_modes(
+        &self,
+        (wanted, rule): (&WantedModes, &Rule),
+        options: ChangeOptions,
+    ) -> Result<()> {
+        let state = self.cluster()?;
+        let goals = state.goals_for(wanted, rule);
+        self.rehearse_changes(&state, (wanted, rule), options).await?;
+        for goal in goals {
+            let began = Instant::now();
+            let id = enter(self, goal.entry(&self.cluster()?.databases, options)).await?;
+            tracing::info!(databases = ?goal.wanted.numbers, "changing the mode of databases while they serve");
+            self.await_end(id).await?;
+            if !goal.is_reached(&self.cluster()?.databases) {
+                return Err(DatabaseError::Cancelled.into());
+            }
+            tracing::info!(ms = began.elapsed().as_millis(), "the databases have their new mode");
+        }
         Ok(())
     }
 
-    /// Waits for the running change, if that is the one which is wanted. If that one was cancelled, it goes on.
+    /// Waits for the running change, if that leads where it is wanted. If that one was cancelled, it goes on.
     pub(crate) async fn join_mode_change(
         &self,
         state: &ClusterState,
-        wanted: &WantedModes,
+        (wanted, rule): (&WantedModes, &Rule),
         may_evict: bool,
     ) -> Result<()> {
         let modes = &state.databases;
-        let is_wanted = |change: &ModeChange| {
-            let will_be_unsharded = |number: &u16| match modes.split_of(*number) {
-                Some(_) => change.layout.unshards,
-                None => modes.homes.contains_key(number),
-            };
-            wanted.numbers.iter().all(|number| will_be_unsharded(number) == wanted.is_unsharded)
-                && wanted.is_standalone.is_none_or(|is_standalone| is_standalone == change.ends_standalone)
-                && wanted.homes.is_empty()
-                && !change.is_followed
-        };
+        let is_wanted = |change: &ModeChange| state.leads_to(change, wanted, rule);
         let change = modes.change.as_ref().ok_or(DatabaseError::Busy)?;
+        let joined = if is_wanted(change) { change.clone() } else { change.turned() };
         if !is_wanted(change) {
-            if !change.is_cancelled || !is_wanted(&change.turned()) {
+            if !change.is_cancelled || !is_wanted(&joined) {
                 return Err(DatabaseError::Busy.into());
             }
             enter(self, ChangeEntry::Resume).await?;
@@ -85,7 +103,12 @@ impl Control {
             // The change may just have ended.
             let _ = enter(self, ChangeEntry::AllowEviction).await;
         }
-        self.await_modes(modes.closed_at, wanted).await
+        self.await_end(modes.closed_at).await?;
+        if joined.has_ended_in(&self.cluster()?.databases) {
+            Ok(())
+        } else {
+            Err(DatabaseError::Cancelled.into())
+        }
     }
 
     /// Takes the databases of the running change back to the mode that they had, and waits for that.
@@ -107,13 +130,7 @@ impl Control {
         enter(self, ChangeEntry::Cancel).await?;
         tracing::info!("the change of mode is cancelled");
         self.await_end(state.databases.closed_at).await?;
-        let homes = &self.cluster()?.databases.homes;
-        if way_back
-            .layout
-            .databases
-            .keys()
-            .any(|number| homes.contains_key(number) != way_back.layout.unshards)
-        {
+        if !way_back.has_ended_in(&self.cluster()?.databases) {
             return Err(DatabaseError::Resumed.into());
         }
         self.list_databases().await
@@ -130,7 +147,7 @@ impl Control {
     /// Gives a standby the layout that its keys have.
     pub(crate) async fn follow_source_modes(
         &self,
-        FollowedLayout { homes, change }: FollowedLayout,
+        (FollowedLayout { homes, change }, rules): (FollowedLayout, Option<DatabaseRules>),
     ) -> Result<()> {
         let mut splits = change.iter().flat_map(|layout| layout.databases.values());
         if splits.any(|split| split.frontier.max(split.other_frontier) > SlotId::COUNT) {
@@ -138,7 +155,16 @@ impl Control {
                 "that is no layout: a frontier is beyond the last slot".into(),
             ));
         }
-        self.enter_as_standby(ChangeEntry::Follow { homes, change }, Task::Confirm).await
+        let entry = match rules {
+            Some(rules) => ChangeEntry::FollowWithRules { homes, change, rules },
+            None if self.cluster()?.databases.all_rules().is_empty() => ChangeEntry::Follow { homes, change },
+            None => {
+                return Err(RequestError::Refused(
+                    "a database is partly sharded, so the layout needs its rules".into(),
+                ));
+            }
+        };
+        self.enter_as_standby(entry, Task::Confirm).await
     }
 
     /// Holds back a standby's requests until it gets its next layout. They would miss the keys that move meanwhile.
@@ -155,16 +181,6 @@ impl Control {
         }
         enter(self, entry).await?;
         ask_those_up(self, task).await.map(drop)
-    }
-
-    async fn await_modes(&self, id: u64, wanted: &WantedModes) -> Result<()> {
-        self.await_end(id).await?;
-        let state = self.cluster()?;
-        let modes = &state.databases;
-        let has_mode = |number: &u16| modes.homes.contains_key(number) == wanted.is_unsharded;
-        let is_done = wanted.numbers.iter().all(has_mode)
-            && wanted.is_standalone.is_none_or(|it| it == modes.is_standalone);
-        if is_done { Ok(()) } else { Err(DatabaseError::Cancelled.into()) }
     }
 
     /// Waits for the end of the change that began at this version.

@@ -6,6 +6,7 @@ use std::time::Duration;
 use carousel_cluster::config::{ClusterState, ModeChange};
 use carousel_cluster::pieces::{Planner, Room, Shortage, Size, Sizes, piece_bytes_max};
 use carousel_protocol::mode_change::ChangeEstimate;
+use carousel_protocol::prefixes::Rules;
 use carousel_protocol::{Database, NodeId, SlotId};
 use carousel_shard::mode_change::{Facts, Pass, Progress};
 use tokio::time::timeout;
@@ -53,7 +54,7 @@ pub(crate) async fn check_members(
 
 /// Checks that a lone node could unshard these databases, once it is a cluster.
 pub(crate) async fn check_lone_node(control: &Control, address: &str, numbers: &BTreeSet<u16>) -> Result<()> {
-    check_sessions(facts_here(&control.shards, numbers).await.unwrap_or_default())?;
+    check_sessions(facts_here(&control.shards, numbers, &BTreeMap::new()).await.unwrap_or_default(), None)?;
     let (room, limit) = room_here(&control.view, &control.shards).await;
     let largest = footprints_here(&control.shards).await.into_iter().max_by_key(|(_, bytes)| *bytes);
     let Some((slot, bytes)) = largest else { return Ok(()) };
@@ -65,10 +66,12 @@ pub(crate) async fn check_lone_node(control: &Control, address: &str, numbers: &
     }
 }
 
-pub(super) fn check_sessions(facts: Facts) -> Result<(), Obstacle> {
-    match facts.pinned_sessions.is_empty() {
-        true => Ok(()),
-        false => Err(Obstacle::Sessions(facts.pinned_sessions.into_iter().collect())),
+pub(super) fn check_sessions(facts: Facts, change: Option<&ModeChange>) -> Result<(), Obstacle> {
+    let named = Vec::from_iter(facts.pinned_sessions);
+    match change.is_some_and(|change| !change.rules.is_empty()) {
+        _ if named.is_empty() => Ok(()),
+        true => Err(Obstacle::Locks(named)),
+        false => Err(Obstacle::Sessions(named)),
     }
 }
 
@@ -83,12 +86,16 @@ impl Survey {
     /// Asks the members, and fails if a piece could not be switched now.
     pub(super) async fn take(sender: &Sender<'_>, change: &ModeChange) -> Result<Self> {
         let survey = Self::ask(sender, change).await?;
-        check_sessions(survey.0.facts())?;
+        check_sessions(survey.0.facts(), Some(change))?;
         Ok(survey)
     }
 
     pub(super) async fn ask(sender: &Sender<'_>, change: &ModeChange) -> Result<Self> {
-        let answers = ask_all(sender.control, Task::Survey(numbers_of(change))).await?;
+        let task = match change.rules.is_empty() {
+            true => Task::Survey(numbers_of(change)),
+            false => Task::SurveyWithRules(numbers_of(change), change.rules.clone()),
+        };
+        let answers = ask_all(sender.control, task).await?;
         sender.note_clients(&answers);
         Ok(Self(answers))
     }
@@ -115,7 +122,7 @@ impl Survey {
     ) -> Result<ChangeEstimate, Obstacle> {
         match planner.rehearse(change, &self.rooms()) {
             Ok(estimate) => Ok(estimate),
-            Err(shortage) => Err(self.explain(sender, planner.state, shortage).await),
+            Err(shortage) => Err(self.explain(sender, (planner.state, change), shortage).await),
         }
     }
 
@@ -123,7 +130,7 @@ impl Survey {
     pub(super) async fn explain(
         &self,
         sender: &Sender<'_>,
-        state: &ClusterState,
+        (state, change): (&ClusterState, &ModeChange),
         shortage: Shortage,
     ) -> Obstacle {
         let room = self.0.0.get(&shortage.node).and_then(|answer| answer.room);
@@ -131,12 +138,14 @@ impl Survey {
         let free_bytes_now =
             room.and_then(|(room, _)| if shortage.is_disk { room.disk_bytes } else { room.memory_bytes });
         let what = match shortage.big_slot {
-            Some((number, slot)) => match largest_tag(sender, state, number, slot).await {
-                Ok(Some(name)) => {
-                    format!("a second copy of the key or hash tag '{name}' of database {number}")
+            Some((number, slot)) => {
+                match largest_tag(sender, state, (number, rules_of(change, number)), slot).await {
+                    Ok(Some(name)) => {
+                        format!("a second copy of the key or hash tag '{name}' of database {number}")
+                    }
+                    _ => format!("a second copy of slot {slot} of database {number}"),
                 }
-                _ => format!("a second copy of slot {slot} of database {number}"),
-            },
+            }
             None if free_bytes_now > Some(shortage.free_bytes) => {
                 "a later piece (once the earlier ones have filled it)".into()
             }
@@ -166,6 +175,10 @@ pub(crate) fn obstacle_of(shortage: Shortage, node: String, what: String, limit:
     }
 }
 
+fn rules_of(change: &ModeChange, number: u16) -> Rules {
+    change.rules.get(&number).copied().unwrap_or_default()
+}
+
 /// Measures those databases of a change that have keys. Strays count too.
 pub(super) async fn measure(sender: &Sender<'_>, state: &ClusterState, change: &ModeChange) -> Result<Sizes> {
     let mut usage = sender.control.usage_of_all(state).await?;
@@ -174,14 +187,17 @@ pub(super) async fn measure(sender: &Sender<'_>, state: &ClusterState, change: &
     let mut sizes = Sizes::new();
     for (number, usage) in usage {
         let mut size = Size { bytes: usage.bytes, by_slot: Vec::new() };
-        if let Some(database) = Database::new(number).filter(|_| usage.bytes > undivided_bytes) {
+        let rules = rules_of(change, number);
+        if let Some(database) =
+            Database::new(number).filter(|_| usage.bytes > undivided_bytes || rules.has_prefixes())
+        {
             size.by_slot = vec![0; SlotId::COUNT.into()];
             let add = |progress| {
                 if let Progress::Measured { by_slot, .. } = progress {
                     by_slot.into_iter().for_each(|(slot, bytes)| size.by_slot[slot.index()] += bytes);
                 }
             };
-            sender.run(Pass::measuring(state, database, None), add).await?;
+            sender.run(Pass::measuring(state, (database, rules), None), add).await?;
             size.bytes = size.by_slot.iter().sum();
         }
         sizes.insert(number, size);
@@ -193,7 +209,7 @@ pub(super) async fn measure(sender: &Sender<'_>, state: &ClusterState, change: &
 async fn largest_tag(
     sender: &Sender<'_>,
     state: &ClusterState,
-    number: u16,
+    (number, rules): (u16, Rules),
     slot: SlotId,
 ) -> Result<Option<String>> {
     /// A longer name is cut.
@@ -205,7 +221,7 @@ async fn largest_tag(
             by_tag.into_iter().for_each(|(tag, bytes)| *tags.entry(tag).or_default() += bytes);
         }
     };
-    sender.run(Pass::measuring(state, database, Some(slot)), add).await?;
+    sender.run(Pass::measuring(state, (database, rules), Some(slot)), add).await?;
     let largest = tags.into_iter().max_by_key(|(_, bytes)| *bytes);
     Ok(largest.map(|(tag, _)| tag[..tag.len().min(NAME_BYTES_MAX)].escape_ascii().to_string()))
 }

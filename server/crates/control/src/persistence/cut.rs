@@ -12,6 +12,7 @@ use carousel_protocol::NodeId;
 use carousel_protocol::admin::is_cluster_wide_setting;
 use carousel_protocol::feed::{Cut, Positions, Sources};
 use carousel_protocol::mode_change::CutWithLayout;
+use carousel_protocol::prefixes::DatabaseRules;
 use carousel_runtime::random::random_bytes;
 use carousel_settings::{Settings, TABLE};
 use carousel_shard::feed::cut::{CutAnswer, CutAttempt, ROUNDS, join_positions};
@@ -62,6 +63,18 @@ pub(crate) async fn round_here(
     Ok(reports.iter().flat_map(Positions::iter).collect::<Positions>().encode())
 }
 
+const NEEDS_RULES: &str =
+    "a database is partly sharded, and this reader does not know that: upgrade cluster-admin";
+
+/// The reply of `CAROUSEL CUT`.
+#[derive(serde::Serialize)]
+pub(crate) struct CutWithRules {
+    #[serde(flatten)]
+    cut: CutWithLayout,
+    #[serde(flatten)]
+    rules: Option<DatabaseRules>,
+}
+
 impl Control {
     pub(crate) fn feed_sources(&self) -> Result<Sources> {
         let state = self.source_state()?;
@@ -90,12 +103,13 @@ impl Control {
     }
 
     /// `reached` is the last moment that the caller has stored, for the metrics. Only a caller that `knows_strays` gets a cut
-    /// during a change of mode.
+    /// during a change of mode. One that does not know rules would look for spread keys in their home.
     pub(crate) async fn cut(
         &self,
         reached: Option<(Follower, u64)>,
         knows_strays: bool,
-    ) -> Result<CutWithLayout> {
+        knows_rules: bool,
+    ) -> Result<CutWithRules> {
         if let Some((follower, unix_ms)) = reached {
             // A moment in the future is from a clock that has been corrected since.
             let later = |known: u64| (unix_ms > known || known > now().unix_ms).then_some(unix_ms);
@@ -108,6 +122,10 @@ impl Control {
         let mut last = None;
         for patience_ms in PATIENCE_MS {
             let (state, began) = (self.source_state()?, Instant::now());
+            let rules = state.databases.all_rules();
+            if !knows_rules && !rules.is_empty() {
+                return Err(RequestError::Refused(NEEDS_RULES.into()));
+            }
             let id = u64::from_le_bytes(random_bytes());
             let attempt = CutAttempt { id, patience_ns: patience_ms * 1_000_000 };
             match self.try_cut(&state, attempt, knows_strays).await {
@@ -120,7 +138,10 @@ impl Control {
                         homes: state.databases.homes.clone(),
                     };
                     let change = state.databases.change.as_ref().map(|change| change.layout.clone());
-                    return Ok(CutWithLayout { cut, change });
+                    return Ok(CutWithRules {
+                        cut: CutWithLayout { cut, change },
+                        rules: Some(rules).filter(|_| knows_rules),
+                    });
                 }
                 Err(why) => {
                     tracing::debug!("a cut has failed: {why}");

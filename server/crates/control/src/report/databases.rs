@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use carousel_cluster::config::ClusterState;
 use carousel_protocol::admin::{HealthReport, Status};
-use carousel_protocol::{NodeId, SlotId, SlotRun};
+use carousel_protocol::prefixes::Rule;
+use carousel_protocol::{Database, NodeId, SlotId, SlotRun};
 use serde::Serialize;
 
 use crate::catalog::databases::Usage;
@@ -41,6 +42,8 @@ impl<T> From<T> for WithDatabases<T> {
 struct DatabaseReport {
     number: u16,
     slot: Option<u16>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    rule: Option<&'static Rule>,
     is_used: bool,
     state: State,
     nodes: Vec<String>,
@@ -168,7 +171,8 @@ impl DatabaseFigures {
         let mut databases =
             self.reports(state, state.plan.as_ref().map_or(&[][..], |plan| plan.targets.runs()));
         for database in &mut databases {
-            database.state = outage(status, database.slot).unwrap_or(database.state);
+            let only_slot = database.slot.filter(|_| database.rule.is_none());
+            database.state = outage(status, only_slot).unwrap_or(database.state);
         }
         WithDatabases { reply: health, databases, is_standalone: None }
     }
@@ -188,13 +192,16 @@ impl DatabaseFigures {
             let run = home.and_then(|slot| state.slots.run_of(slot));
             let target =
                 home.and_then(|slot| targets.iter().find(|run| (run.first..=run.last).contains(&slot)));
-            let coverage = run.map_or(all_slots, |run| self.coverage(std::slice::from_ref(run)));
+            let rule = Some(state.databases.rule_of(number)).filter(|rule| !rule.prefixes().is_empty());
+            let is_spread = state.databases.route(Database::new(number).unwrap_or_default()).home().is_none();
+            let coverage =
+                run.filter(|_| !is_spread).map_or(all_slots, |run| self.coverage(std::slice::from_ref(run)));
             let usage = self.usage.get(&number).copied().unwrap_or_default();
             let rate = self.rates.get(&number).copied();
             let database_state =
                 if state.databases.closed.contains(&number) || state.databases.split_of(number).is_some() {
                     State::ChangingMode
-                } else if target.is_some() || home.is_none() && !targets.is_empty() {
+                } else if target.is_some() || is_spread && !targets.is_empty() {
                     State::Moving
                 } else if coverage.copies < copies_wanted {
                     State::LacksACopy
@@ -204,6 +211,7 @@ impl DatabaseFigures {
             DatabaseReport {
                 number,
                 slot: home.map(SlotId::get),
+                rule,
                 is_used: usage.is_used || rate.is_some() || home.is_some() && coverage.is_unknown,
                 state: database_state,
                 nodes: addresses(run),

@@ -5,6 +5,7 @@ pub(crate) mod catch_up;
 pub(crate) mod databases;
 pub(crate) mod inspect;
 pub(crate) mod memory;
+pub(crate) mod prefixes;
 pub mod service_manager;
 pub(crate) mod status;
 pub(crate) mod usage;

@@ -3,7 +3,11 @@
 import { bar, byId, fill, html, swatch } from "./dom.js";
 import { UNKNOWN, bytes, count, databaseNames, plural } from "./format.js";
 
-/** @import {Cluster, Database, ModeChange, Overview, Verdict} from "./model.js" */
+/** @import {Cluster, Database, ModeChange, Overview, Rule, Verdict} from "./model.js" */
+
+/** @typedef {{number: number, prefixes: {prefix: string, bytes: number}[]}} PrefixSummary */
+
+const PREFIXES_SHOWN = 6;
 
 const COLUMNS = ["Database", "State", "Primary", "Copies", "Keys", "Size", "Requests/s"];
 
@@ -44,6 +48,35 @@ export function drawDatabases({ status, members }, cluster) {
   fill("databases-empty", empty.length > 0 ? [text] : []);
 }
 
+/** @param {Database} database */
+function modeOf({ slot, rule }) {
+  if (rule) return "partly sharded";
+  return slot === null ? "sharded" : "unsharded";
+}
+
+/** @param {Rule} rule */
+function describeRule(rule) {
+  return "only" in rule ? `spreads only ${rule.only.join(" ")}` : `spreads all but ${rule.except.join(" ")}`;
+}
+
+/**
+ * A line for each database, with its rule and its largest prefixes.
+ * @param {PrefixSummary[]} summaries
+ * @param {Database[]} databases
+ */
+export function drawPrefixes(summaries, databases) {
+  const lines = databases.flatMap(({ number, rule }) => {
+    const all = summaries.find((summary) => summary.number === number)?.prefixes ?? [];
+    const sizes = all
+      .filter((one) => one.bytes > 0)
+      .slice(0, PREFIXES_SHOWN)
+      .map((one) => html("span", "", one.prefix ? html("code", "", one.prefix) : "other keys", html("span", "muted", ` ${bytes(one.bytes)}`)));
+    const name = html("b", "", `Database ${number}${rule ? ` ${describeRule(rule)}` : ""}`);
+    return rule || sizes.length > 0 ? [html("li", "", name, ...sizes)] : [];
+  });
+  fill("prefixes", lines);
+}
+
 /**
  * @param {Cluster} cluster
  * @param {string | undefined} address
@@ -65,7 +98,7 @@ function row(database, cluster, busiest, change) {
   const successor = database.moves_to.at(0) ?? primary;
   const colour = colourOf(cluster, primary);
   const handOver = successor && successor !== primary ? ["→", swatch(colourOf(cluster, successor), successor)] : [];
-  const mode = cluster.areAllUnsharded ? [] : [html("span", "tag", database.slot === null ? "sharded" : "unsharded")];
+  const mode = cluster.areAllUnsharded ? [] : [html("span", "tag", modeOf(database))];
   const rate = database.requests_per_s;
   const cells = [
     [html("b", "", `Database ${database.number}`), ...mode],
@@ -84,9 +117,9 @@ function row(database, cluster, busiest, change) {
  * How far a change of mode is.
  * @param {ModeChange} change
  */
-function progress({ mode, bytes_done, bytes_total, obstacle }) {
+function progress({ mode, rules, bytes_done, bytes_total, obstacle }) {
   const done = bytes_total > 0 ? Math.min(1, bytes_done / bytes_total) : 0;
-  const text = `${Math.floor(100 * done)} % ${mode}${obstacle ? ", waiting" : ""}`;
+  const text = `${Math.floor(100 * done)} % ${rules ? "moved" : mode}${obstacle ? ", waiting" : ""}`;
   const element = html("span", "progress", bar(done, "everywhere"), html("span", "", text));
   element.title = obstacle ?? "";
   return [element];

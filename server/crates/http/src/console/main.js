@@ -1,7 +1,7 @@
 // Polls the node and redraws the page.
 
 import { drawLatency, drawRequests, record, recordHistory } from "./charts.js";
-import { drawDatabases } from "./databases.js";
+import { drawDatabases, drawPrefixes } from "./databases.js";
 import { html } from "./dom.js";
 import { time } from "./format.js";
 import { describe, percentile99 } from "./model.js";
@@ -13,10 +13,13 @@ import { drawNoTop, drawTop } from "./top.js";
 
 const INTERVAL_MS = 1000;
 const TOP_PAUSE_MS = 2000;
+const PREFIXES_PAUSE_MS = 5000;
 const TIMEOUT_MS = 5000;
 
 /** @type {{overview: Overview, atMs: number} | undefined} */
 let last;
+/** @type {import("./databases.js").PrefixSummary[]} */
+let prefixes = [];
 
 /** @param {string} name of a document under /api */
 async function load(name) {
@@ -47,6 +50,7 @@ function show(overview) {
   last = { overview, atMs };
   const cluster = describe(overview);
   drawDatabases(overview, cluster);
+  drawPrefixes(prefixes, cluster.databases);
   drawPanels(overview, cluster);
   drawRing(cluster);
   drawCharts(cluster);
@@ -85,8 +89,17 @@ async function pollTop() {
   setTimeout(pollTop, TOP_PAUSE_MS);
 }
 
+async function pollPrefixes() {
+  try {
+    prefixes = last?.overview.status?.databases ? ((await load("prefixes")) ?? []) : [];
+  } catch (error) {
+    if (error instanceof Error && error.cause === 403) return;
+  }
+  setTimeout(pollPrefixes, PREFIXES_PAUSE_MS);
+}
+
 // The lists of keys and slots need the databases of the first overview.
-poll().then(pollTop);
+poll().then(() => Promise.all([pollTop(), pollPrefixes()]));
 // Without the history, the charts start when the page opens.
 load("history").then(
   (history) => {

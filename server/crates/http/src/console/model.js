@@ -36,7 +36,8 @@ const PROBLEMS = {
  *
  * @typedef {object} Database
  * @property {number} number
- * @property {number | null} slot of all its keys, if it is unsharded
+ * @property {number | null} slot its home, if it is unsharded or partly sharded
+ * @property {Rule} [rule] if it is partly sharded
  * @property {boolean} is_used
  * @property {string} state
  * @property {string[]} nodes addresses, the primary first
@@ -47,9 +48,12 @@ const PROBLEMS = {
  * @property {number | null} bytes
  * @property {number | null} requests_per_s
  *
+ * @typedef {{only: string[]} | {except: string[]}} Rule Which keys of a database are spread.
+ *
  * @typedef {object} ModeChange The running change of mode.
  * @property {number[]} databases
  * @property {string} mode
+ * @property {[number, Rule][]} [rules] of the databases that will be partly sharded
  * @property {number} bytes_done
  * @property {number} bytes_total
  * @property {string | null} obstacle
@@ -177,7 +181,7 @@ export function describe(overview) {
   const down = isLone ? loneDown : (status?.slots_down ?? []);
   const slotsDown = sum(down, size);
   const databases = status?.databases ?? [];
-  const areAllUnsharded = databases.length > 0 && databases.every(({ slot }) => slot !== null);
+  const areAllUnsharded = databases.length > 0 && databases.every(({ slot, rule }) => slot !== null && !rule);
   const cluster = { members, sorted: members.toSorted(byAddress), ranges, down, slotsDown, databases, areAllUnsharded };
   return { ...cluster, verdict: verdictOf(overview, cluster) };
 }

@@ -130,7 +130,10 @@ function paceRow(pace) {
  */
 function drawMoves({ status }, { members, ranges, databases, areAllUnsharded }) {
   const progress = status?.rebalance;
-  if (!progress) return fill("moves", areAllUnsharded ? [] : [html("p", "muted", "No slots are moving.")]);
+  if (!progress) {
+    const text = status?.mode_change ? "A change of mode is moving keys between slots." : "No slots are moving.";
+    return fill("moves", areAllUnsharded ? [] : [html("p", "muted", text)]);
+  }
   /** @type {Map<string, {from: Member, to: Member, slots: number}>} */
   const flows = new Map();
   // The table of databases shows where those go.

@@ -207,7 +207,7 @@ impl Shard {
         self.config.check_lease(now);
         self.admit(slot, writes)?;
         let modes = &self.tables.modes;
-        let has_strays = !modes.frozen().is_empty() || !modes.change().databases.is_empty();
+        let has_strays = !modes.frozen().is_empty() || !modes.change().0.is_empty();
         if !writes && !with_position && has_strays {
             return Err(Refusal::Answer(KEYS_MOVE.into()));
         }

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use carousel_cluster::planted::{Bug, is_planted};
 use carousel_commands::{
-    Awaited, EffectSink, KeyPlace, Now, Tables, awaited_keys, awaited_type, is_flush, is_move,
+    Awaited, EffectSink, KeyPlace, Now, Tables, awaited_keys, awaited_type, home_of, is_flush, is_move,
 };
 use carousel_protocol::command_table::{CommandId, CommandSpec, Flags};
 use carousel_protocol::resp::Argv;
@@ -107,6 +107,19 @@ impl Blocked {
         }
     }
 
+    /// Removes a waiter. Its offer has held nobody up on a key that is gone, as after most pops.
+    pub(crate) fn withdraw(
+        &mut self,
+        tables: &Tables,
+        effects: &mut EffectSink,
+        turn: &mut Turn,
+        connection: u64,
+    ) {
+        let earlier = self.postponed.len();
+        self.remove_waiter(effects, turn, connection);
+        self.postponed.extract_if(earlier.., |place| contents(tables, 0, place).is_none()).for_each(drop);
+    }
+
     /// Removes the waiters that have not answered their offers.
     pub(crate) fn expire_offers(&mut self, effects: &mut EffectSink, turn: &mut Turn) {
         self.offers.values_mut().for_each(|ticks| *ticks -= 1);
@@ -142,7 +155,7 @@ impl Blocked {
         waiter: Option<u64>,
     ) -> Vec<u64> {
         if !self.has_offers_to_others(waiter)
-            || database.home().is_none()
+            || home_of(spec, argv, database).is_none()
             || matches!(spec.id, CommandId::LPush | CommandId::RPush | CommandId::ZAdd)
         {
             return Vec::new();
@@ -175,7 +188,7 @@ impl Blocked {
     ) -> bool {
         let is_any_held_up =
             self.has_offers_to_others(waiter) || self.has_offers() && !self.held_back.is_empty();
-        if !is_any_held_up || database.home().is_none() || !is_pop(spec) {
+        if !is_any_held_up || !is_pop(spec) || home_of(spec, argv, database).is_none() {
             return false;
         }
         let kind = awaited_type(spec);
@@ -194,7 +207,7 @@ impl Blocked {
     /// Returns whether a client that blocks, or blocks again, does so although one of its keys has an element for it.
     pub(super) fn note_backlog(&mut self, tables: &Tables, waiter: &Waiter, places: &[KeyPlace]) -> bool {
         let Waiter { connection, request, .. } = waiter;
-        if request.database.home().is_none() || !is_pop(request.spec) {
+        if !is_pop(request.spec) || request.home().is_none() {
             return false;
         }
         let mut has_backlog = false;

@@ -3,6 +3,7 @@
 use crate::command::OwnedCommand;
 use std::collections::{BTreeMap, BTreeSet};
 
+use carousel_commands::BatchEnd;
 use carousel_commands::Now;
 use carousel_protocol::SlotId;
 
@@ -350,8 +351,9 @@ impl Coordinator {
         }
         let failed = self.votes.values().filter_map(|vote| vote.failed).min();
         match (self.phase, failed) {
-            (Phase::Read | Phase::Begin | Phase::Prepare, Some(_)) if self.transaction.once.is_none() => {
-                self.end(now, Outcome::Failed);
+            (Phase::Read | Phase::Begin | Phase::Prepare, Some(index)) if self.transaction.once.is_none() => {
+                let reply = || Outcome::Batch(BatchEnd::Failed(index).reply(0));
+                self.end(now, if self.transaction.is_batch { reply() } else { Outcome::Failed });
             }
             // One step has read at one moment.
             (Phase::Read, _) if self.votes.len() > 1 && !has_read_standby => {

@@ -37,13 +37,13 @@ impl Participation {
                 return Ok(());
             }
             CommandId::CoLock | CommandId::CoUnlock | CommandId::CoPut => {}
-            // In an unsharded database these are requests on one slot.
+            // In a home these are requests on one slot.
             CommandId::FlushDb
             | CommandId::Keys
             | CommandId::DbSize
             | CommandId::Scan
             | CommandId::RandomKey
-                if database.home().is_some() =>
+                if database.lasting_home().is_some() =>
             {
                 return self.admit_whole(tables, slot);
             }

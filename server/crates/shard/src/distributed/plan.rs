@@ -11,7 +11,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use carousel_commands::data::exec::named_destination;
 use carousel_commands::keyspace::modes::Modes;
-use carousel_commands::{OnceRequest, check_uses_only_its_key, is_stream_read, looks_up_keys};
+use carousel_commands::{
+    OnceRequest, check_batch_across_slots, check_uses_only_its_key, is_stream_read, looks_up_keys,
+};
 use carousel_protocol::command_table::coordination::{Batch, Condition};
 use carousel_protocol::command_table::{CommandId, Flags, Group, Merge};
 use carousel_protocol::resp::{ArgRange, Version};
@@ -44,6 +46,8 @@ pub struct Transaction {
     pub(super) version: Version,
     /// For a `CO.EXEC`: its home, and its `ONCE` clause.
     pub(super) once: Option<(SlotId, OnceRequest)>,
+    /// It is a `CO.EXEC`, with or without that clause.
+    pub(super) is_batch: bool,
     /// Keys that a script or a `SORT` has used without naming them.
     pub(super) discovered: BTreeSet<SlotKey>,
     may_carry: bool,
@@ -62,6 +66,7 @@ impl Transaction {
             checks,
             version,
             once: None,
+            is_batch: false,
             discovered: BTreeSet::new(),
             may_carry: false,
             modes: None,
@@ -100,14 +105,15 @@ impl Transaction {
         if crosses { Some(true) } else { needs_copies(command) }
     }
 
-    /// A `CO.EXEC ... ANYSLOT`.
+    /// A `CO.EXEC` on several slots. Only in a partly sharded database may it lack `ONCE`.
     ///
     /// # Errors
     /// The text of the error reply.
     pub fn of_batch(request: &OwnedCommand) -> Result<Self, String> {
         let (database, argv) = (request.database, request.argv());
         let batch = Batch::parse(argv).map_err(|error| error.to_string())?;
-        let once = OnceRequest::of(database, argv, &batch).map_err(|error| error.to_string())?;
+        check_batch_across_slots(database, &batch).map_err(|error| error.to_string())?;
+        let once = OnceRequest::of(database, argv, &batch).map(|once| (request.slots()[0], once));
         let check = |&(key, condition): &(&[u8], Condition<'_>)| {
             let test = match condition {
                 Condition::Version(version) => Test::Version(version),
@@ -122,7 +128,7 @@ impl Transaction {
         });
         let plain =
             Self::new(commands.collect(), batch.conditions.iter().map(check).collect(), Version::Resp2);
-        Ok(Self { once: Some((database.slot_of(argv.get(1)), once)), ..plain })
+        Ok(Self { once, is_batch: true, ..plain })
     }
 
     pub(super) fn len_bytes(&self) -> usize {
@@ -313,7 +319,7 @@ impl Plan {
         }
         for share in plan.shares.values_mut() {
             (share.gather.version, share.work.version, share.work.refuses_locks) =
-                (*version, *version, once.is_none());
+                (*version, *version, !transaction.is_batch);
         }
         for (index, check) in checks.iter().enumerate() {
             plan.share(check.slot()).gather.checks.push((index as u32, check.clone()));
@@ -331,13 +337,13 @@ impl Plan {
         transaction: &Transaction,
         shard_of: impl Fn(SlotId) -> Option<u64>,
     ) -> Option<Self> {
-        let Transaction { commands, checks, once, .. } = transaction;
+        let Transaction { commands, checks, is_batch, .. } = transaction;
         let splits = |command: &OwnedCommand| {
             matches!(command.spec.id, CommandId::MGet | CommandId::Exists | CommandId::Touch)
         };
         let keys: usize = commands.iter().map(|command| command.argv().len() - 1).sum();
         let is_small = keys <= KEYS_BY_SHARDS_MAX && transaction.len_bytes() <= BYTES_MAX;
-        if once.is_some() || !checks.is_empty() || !commands.iter().all(splits) || !is_small {
+        if *is_batch || !checks.is_empty() || !commands.iter().all(splits) || !is_small {
             return None;
         }
         let (mut plan, mut first_slots) = (Self { is_read_only: true, ..Self::default() }, BTreeMap::new());

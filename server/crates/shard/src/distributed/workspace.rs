@@ -236,7 +236,7 @@ impl Workspace {
             matches!(spec.place, Place::Key | Place::Blocking) && !spec.routes_by_other_than_keys();
         if self.tables.modes.route(database) != database {
             self.refuse(&Refusal::ModeChange(database).into_text());
-        } else if database.home().is_some() && (spec.id.is_coordination() || !names_its_keys) {
+        } else if command.home().is_some() && (spec.id.is_coordination() || !names_its_keys) {
             self.refuse(NOT_ACROSS_DATABASES);
         }
     }

@@ -3,14 +3,14 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use carousel_cluster::SlotMask;
-use carousel_cluster::config::ClusterState;
+use carousel_cluster::config::{ClusterState, ModeChange};
 use carousel_commands::{EffectsBuf, append_payload, store_stray_count};
-use carousel_protocol::mode_change::ChangeLayout;
+use carousel_protocol::prefixes::Divisions;
 use carousel_protocol::{Database, NodeId, ShardId, SlotId};
 use serde::{Deserialize, Serialize};
 
 use super::pass::slots_of;
-use super::{Progress, Round, Step, Task};
+use super::{Progress, Round, Step, Task, USAGE_DATA};
 use crate::blob::Blob;
 
 /// What one round writes: about a millisecond of work.
@@ -35,7 +35,7 @@ pub enum Reading {
 
 /// Copies one piece. Each *pass* brings the targets up to date with one moment of each source.
 pub struct Copier {
-    layout: ChangeLayout,
+    layout: Divisions,
     step: Step,
     reading: Reading,
     /// The sources of each shard, by the first of them. They are taken when the first read is sent.
@@ -50,15 +50,18 @@ pub struct Copier {
     unwritten: VecDeque<SlotId>,
     collected_bytes: usize,
     written_bytes: u64,
-    /// The number of keys in each table that has been written.
-    copied_keys: BTreeMap<(Database, SlotId), u64>,
+    /// The slots that have been written.
+    targets: SlotMask,
+    /// The number of copies, by their database, the slot of their originals and their own. Only those are kept whose originals
+    /// will be counted as strays.
+    copied_keys: BTreeMap<(Database, SlotId, SlotId), u64>,
     has_counted_strays: bool,
 }
 
 impl Copier {
     /// For the piece whose copy has just begun in this state.
     pub fn new(state: &ClusterState) -> Self {
-        let slots = slots_of(state, |split| !split.has_strays_at_home(), |split| split.has_strays_at_home());
+        let slots = slots_of(state, |it| !it.split.has_strays_at_home(), |it| it.split.has_strays_at_home());
         let mut by_shard = BTreeMap::<(NodeId, ShardId), Vec<SlotId>>::new();
         for slot in slots.iter() {
             let primary = state.slots.run_of(slot).map(|run| run.primary()).unwrap_or_default();
@@ -66,7 +69,7 @@ impl Copier {
             by_shard.entry((primary, ShardId::of_slot(slot, shards))).or_default().push(slot);
         }
         Self {
-            layout: state.databases.change.as_ref().map(|change| change.layout.clone()).unwrap_or_default(),
+            layout: state.databases.change.as_ref().map(ModeChange::divisions).unwrap_or_default(),
             step: Step::of(state, Task::Write { number: 0, copies: Vec::new() }),
             reading: Reading::Live,
             sources: by_shard.into_values().map(|slots| (slots[0], slots)).collect(),
@@ -78,6 +81,7 @@ impl Copier {
             unwritten: VecDeque::new(),
             collected_bytes: 0,
             written_bytes: 0,
+            targets: SlotMask::default(),
             copied_keys: BTreeMap::new(),
             has_counted_strays: false,
         }
@@ -114,9 +118,25 @@ impl Copier {
                     .for_each(|(target, database, effects)| self.collect(target, database, &effects));
             }
             Progress::Written(keys) => {
-                self.copied_keys.extend(keys.into_iter().map(|(database, keys)| ((database, slot), keys)));
+                let from_home =
+                    |(database, keys)| Some((database, self.layout.of(database)?.split.home, keys));
+                self.note_copies(slot, keys.into_iter().filter_map(from_home).collect());
             }
+            Progress::WrittenFrom(keys) => self.note_copies(slot, keys),
             Progress::Measured { .. } | Progress::Swept(_) => {}
+        }
+    }
+
+    fn note_copies(&mut self, target: SlotId, keys: Vec<(Database, SlotId, u64)>) {
+        self.targets.insert(target);
+        for (database, source, count) in keys.into_iter().filter(|(_, source, _)| *source != target) {
+            if self
+                .layout
+                .of(database)
+                .is_some_and(|it| source == it.split.home || it.has_staying_keys_outside_home())
+            {
+                self.copied_keys.insert((database, source, target), count);
+            }
         }
     }
 
@@ -132,7 +152,7 @@ impl Copier {
 
     /// The slots that have been written.
     pub fn targets(&self) -> SlotMask {
-        self.copied_keys.keys().map(|(_, slot)| *slot).collect()
+        self.targets.clone()
     }
 
     fn take_reads(&mut self) -> Round {
@@ -181,7 +201,9 @@ impl Copier {
             self.unwritten.push_back(target);
             VecDeque::new()
         });
-        match records.iter_mut().rfind(|(other, _)| *other == database) {
+        // Usage data must follow its keys.
+        let skipped = if database == USAGE_DATA { records.len().saturating_sub(1) } else { 0 };
+        match records.iter_mut().skip(skipped).rfind(|(other, _)| *other == database) {
             Some((_, Blob(last))) if last.len() < RECORD_BYTES => {
                 self.collected_bytes -= last.len();
                 append_payload(last, effects);
@@ -194,20 +216,17 @@ impl Copier {
         }
     }
 
-    /// The keys that leave a home become strays there. Their number is that of their copies.
+    /// The keys that leave a slot become strays there. Their number is that of their copies.
     fn count_strays(&mut self) {
         self.has_counted_strays = true;
         let mut counts = BTreeMap::<(SlotId, Database), u64>::new();
-        for (&(database, slot), keys) in &self.copied_keys {
-            let split = self.layout.databases[&database.get()];
-            if slot != split.home {
-                *counts.entry((split.home, database)).or_default() += keys;
-            }
+        for (&(database, source, _), keys) in &self.copied_keys {
+            *counts.entry((source, database)).or_default() += keys;
         }
-        for ((home, database), count) in counts {
+        for ((source, database), count) in counts {
             let mut effects = EffectsBuf::default();
             store_stray_count(database, count, &mut effects);
-            self.collect(home, database, &effects.take());
+            self.collect(source, database, &effects.take());
         }
     }
 }

@@ -1,8 +1,11 @@
 //! What the driver of a change of mode must know of each shard.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use carousel_commands::{Tables, is_stray_session, obstacle_of_session, revision_of, sessions_of};
+use carousel_commands::{
+    Tables, is_stray_session, obstacle_of_session, obstacles_to_rules, revision_of, sessions_of,
+};
+use carousel_protocol::prefixes::Rules;
 use serde::{Deserialize, Serialize};
 
 /// An operator is told of so many sessions at a time.
@@ -13,7 +16,7 @@ const SESSIONS_MAX: usize = 5;
 pub struct Facts {
     /// The highest revision.
     pub revision: u64,
-    /// Some of the sessions that cannot move, each with the reason.
+    /// Some of the sessions that cannot move, and of the locks and tracked keys that cannot be spread, each with the reason.
     pub pinned_sessions: BTreeSet<String>,
     /// A database has been flushed during the present attempt.
     pub was_flushed: bool,
@@ -22,8 +25,8 @@ pub struct Facts {
 }
 
 impl Facts {
-    /// Those of all copies on a shard, for a change of these databases.
-    pub fn of(tables: &Tables, numbers: &BTreeSet<u16>) -> Self {
+    /// Those of all copies on a shard, for a change of these databases. Those with prefixes have `rules`.
+    pub fn of(tables: &Tables, numbers: &BTreeSet<u16>, rules: &BTreeMap<u16, Rules>) -> Self {
         let mut facts = Self { was_flushed: tables.modes.was_flushed(), ..Self::default() };
         for slot in
             tables.coordinated_slots().into_iter().filter_map(|index| tables.local_slots().slot_at(index))
@@ -35,9 +38,13 @@ impl Facts {
                 continue;
             }
             let sessions = sessions_of(tables, slot).into_iter().map(|(id, _)| id);
-            let moving =
-                sessions.filter(|id| numbers.contains(&id.database.get()) && !is_stray_session(tables, *id));
+            let moves =
+                |number| numbers.contains(&number) && rules.get(&number).is_none_or(|it| it.moves_sessions());
+            let moving = sessions.filter(|id| moves(id.database.get()) && !is_stray_session(tables, *id));
             facts.add_sessions(moving.filter_map(|id| obstacle_of_session(tables, id)));
+            if !rules.is_empty() {
+                facts.add_sessions(obstacles_to_rules(tables, slot, rules));
+            }
         }
         facts
     }

@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 
 use carousel_cluster::config::{ChangeStage, ClusterState, ModeChange, RELOCATION_DISTURBED};
 use carousel_cluster::planted::{Bug, is_planted};
+use carousel_protocol::prefixes::Rules;
 use carousel_protocol::{Database, SlotId};
 use serde::{Deserialize, Serialize};
 
@@ -24,6 +25,9 @@ pub use self::pass::Pass;
 use self::source::Source;
 use crate::Refusal;
 use crate::blob::Blob;
+
+/// Stands in the place of a database beside copies that are the [usage data](carousel_commands::Tables::export_usage) of earlier ones.
+pub(crate) const USAGE_DATA: Database = Database::RESERVED;
 
 /// The steps that are sent together, at most one per slot.
 pub type Round = Vec<(SlotId, Step)>;
@@ -48,6 +52,8 @@ pub(crate) enum Task {
     Write { number: u64, copies: Vec<(Database, Blob)> },
     /// Deletes strays.
     Sweep { from: Cursor },
+    /// As `Measure`, for the keys that these rules move.
+    MeasureMoving { database: Database, tags_of: Option<SlotId>, from: Cursor, rules: Rules },
 }
 
 /// Where a step goes on in a slot's tables.
@@ -69,6 +75,8 @@ pub enum Progress {
     Written(Vec<(Database, u64)>),
     /// Where to go on, unless the slot is done.
     Swept(Option<Cursor>),
+    /// In place of `Written`, in a change with prefixes: the strays that the slot has got from each slot of the written keys.
+    WrittenFrom(Vec<(Database, SlotId, u64)>),
 }
 
 impl Step {
@@ -89,7 +97,7 @@ impl Step {
         let is_of_attempt =
             |change: &&ModeChange| change.attempt == self.attempt || is_planted(Bug::LateWriteIsApplied);
         let is_admitted = match (state.databases.change.as_ref().filter(is_of_attempt), &self.task) {
-            (_, Task::Measure { .. }) => true,
+            (_, Task::Measure { .. } | Task::MeasureMoving { .. }) => true,
             (None, _) => false,
             (Some(change), Task::Sweep { .. }) => change.stage == ChangeStage::Sweeping,
             (Some(change), Task::Read { .. } | Task::Write { .. }) => {
@@ -112,6 +120,8 @@ pub(crate) struct Copying {
     pub(crate) source: Option<Box<Source>>,
     /// The number of the last write to each slot.
     written: BTreeMap<SlotId, u64>,
+    /// In a change with prefixes, the strays by their database, their slot and that of their originals.
+    pub(crate) strays: BTreeMap<(Database, SlotId, SlotId), u64>,
 }
 
 impl Copying {

@@ -3,8 +3,8 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use carousel_cluster::SlotMask;
-use carousel_cluster::config::ClusterState;
-use carousel_protocol::mode_change::Split;
+use carousel_cluster::config::{ClusterState, ModeChange};
+use carousel_protocol::prefixes::{Division, Rules};
 use carousel_protocol::{Database, SlotId};
 
 use super::{Cursor, Progress, Round, Step, Task};
@@ -21,19 +21,19 @@ pub struct Pass {
 /// The homes of some databases that have a piece, and the other slots of some.
 pub(super) fn slots_of(
     state: &ClusterState,
-    has_home: impl Fn(Split) -> bool,
-    has_others: impl Fn(Split) -> bool,
+    has_home: impl Fn(Division) -> bool,
+    has_others: impl Fn(Division) -> bool,
 ) -> SlotMask {
-    let splits = state.databases.change.iter().flat_map(|change| change.layout.databases.values().copied());
-    let splits = splits.filter(|split| !split.piece().is_empty());
+    let mut divisions = state.databases.change.as_ref().map(ModeChange::divisions).unwrap_or_default().0;
+    divisions.retain(|_, it| !it.split.piece().is_empty());
+    let chosen = |has: &dyn Fn(Division) -> bool| {
+        Vec::from_iter(divisions.values().filter(|it| has(**it)).map(|it| it.split))
+    };
     // Thousands of empty databases may have the same piece.
-    let pieces: BTreeSet<_> = splits
-        .clone()
-        .filter(|split| has_others(*split))
-        .map(|split| (split.piece().start, split.piece().end))
-        .collect();
+    let pieces: BTreeSet<_> =
+        chosen(&has_others).iter().map(|split| (split.piece().start, split.piece().end)).collect();
     let others = pieces.into_iter().flat_map(|(start, end)| start..end).filter_map(SlotId::new);
-    splits.filter(|split| has_home(*split)).map(|split| split.home).chain(others).collect()
+    chosen(&has_home).iter().map(|split| split.home).chain(others).collect()
 }
 
 impl Pass {
@@ -41,17 +41,37 @@ impl Pass {
         Self { step, open: slots.map(|slot| (slot, Cursor::default())).collect() }
     }
 
-    /// Measures the keys of a database. With `tags_of`, it measures the hash tags of that slot.
-    pub fn measuring(state: &ClusterState, database: Database, tags_of: Option<SlotId>) -> Self {
-        let database = state.databases.route(database);
+    /// Measures the keys that the `rules` move in a database. With `tags_of`, it measures the hash tags of that slot.
+    pub fn measuring(
+        state: &ClusterState,
+        (database, rules): (Database, Rules),
+        tags_of: Option<SlotId>,
+    ) -> Self {
+        let (database, from) = (state.databases.route(database), Cursor::default());
+        // The layout that the keys would have if all moved.
+        let moving = match database.layout() {
+            Some((home, 0, own)) if own.narrow() == rules.wide() => {
+                database.with_frontier(home, SlotId::COUNT)
+            }
+            Some((home, frontier, _)) => database.with_frontier(home, frontier),
+            None => database,
+        };
         let naturals = SlotId::all().filter(|slot| tags_of.is_none_or(|only| only == *slot));
-        let slots: SlotMask = naturals.map(|slot| database.place(slot)).collect();
-        Self::new(Step::of(state, Task::Measure { database, tags_of, from: Cursor::default() }), slots.iter())
+        let slots: SlotMask = naturals.map(|slot| moving.place(slot)).collect();
+        let task = match rules.has_prefixes() {
+            true => Task::MeasureMoving { database, tags_of, from, rules },
+            false => Task::Measure { database, tags_of, from },
+        };
+        Self::new(Step::of(state, task), slots.iter())
     }
 
-    /// Deletes the strays of the present piece. A home may have no stray, and still a count of them.
+    /// Deletes the strays of the present piece. A source may have no stray, and still a count of them.
     pub fn sweeping(state: &ClusterState) -> Self {
-        let slots = slots_of(state, |_| true, |split| !split.has_strays_at_home());
+        let slots = slots_of(
+            state,
+            |_| true,
+            |it| !it.split.has_strays_at_home() || it.has_staying_keys_outside_home(),
+        );
         Self::new(Step::of(state, Task::Sweep { from: Cursor::default() }), slots.iter())
     }
 
@@ -64,7 +84,9 @@ impl Pass {
     pub fn next_round(&mut self) -> Option<Round> {
         let step_from = |(slot, cursor)| {
             let mut step = self.step.clone();
-            if let Task::Measure { from, .. } | Task::Sweep { from } = &mut step.task {
+            if let Task::Measure { from, .. } | Task::MeasureMoving { from, .. } | Task::Sweep { from } =
+                &mut step.task
+            {
                 *from = cursor;
             }
             (slot, step)

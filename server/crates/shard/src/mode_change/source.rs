@@ -7,11 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use carousel_cluster::planted::{Bug, is_planted};
 use carousel_commands::{Effect, EffectIter, EffectsBuf, ITEM_COST, Tables, owner_of_item, push_item_effect};
-use carousel_protocol::mode_change::ChangeLayout;
-use carousel_protocol::{Database, SlotId, key_slot};
+use carousel_protocol::prefixes::Divisions;
+use carousel_protocol::{Database, SlotId};
 use carousel_store::KeyHasher;
 
-use super::{Progress, disturbed};
+use super::{Progress, USAGE_DATA, disturbed};
 use crate::Refusal;
 use crate::blob::Blob;
 use crate::limits::ShardLimits;
@@ -33,7 +33,7 @@ const FLUSHED: &str = "ERR a database was flushed meanwhile";
 
 /// The keys of a piece in one slot.
 struct Moving<'a> {
-    layout: &'a ChangeLayout,
+    layout: &'a Divisions,
     slot: SlotId,
 }
 
@@ -41,20 +41,21 @@ impl Moving<'_> {
     /// The slot that a key or an item of coordination state moves to, and the user's database that it belongs to.
     fn target(&self, database: Database, key: &[u8]) -> Option<(SlotId, Database)> {
         let (database, natural) = match database {
-            Database::RESERVED => owner_of_item(key)?,
-            _ => (database, key_slot(key)),
+            Database::RESERVED => owner_of_item(key).map(|(database, natural)| (database, Some(natural)))?,
+            _ => (database, None),
         };
-        let split = self.layout.databases.get(&database.get())?;
-        let target = split.other_route(database).place(natural);
-        (target != self.slot && split.route(database).place(natural) == self.slot)
-            .then_some((target, database))
+        let division = self.layout.of(database)?;
+        let slot_by =
+            |layout: Database| natural.map_or_else(|| layout.slot_of(key), |natural| layout.place(natural));
+        let target = slot_by(division.other_route(database));
+        (target != self.slot && slot_by(division.route(database)) == self.slot).then_some((target, database))
     }
 }
 
 impl Selection for Moving<'_> {
     fn has_table(&self, database: Database) -> bool {
         database == Database::RESERVED
-            || self.layout.databases.get(&database.get()).is_some_and(|split| !split.piece().is_empty())
+            || self.layout.of(database).is_some_and(|division| !division.split.piece().is_empty())
     }
 
     fn has_key(&self, database: Database, key: &[u8]) -> bool {
@@ -64,7 +65,7 @@ impl Selection for Moving<'_> {
 
 /// One shard's part in the copy of a piece.
 pub(crate) struct Source {
-    layout: ChangeLayout,
+    layout: Divisions,
     walks: BTreeMap<SlotId, Walk>,
     /// The slots whose walks have something to give.
     unfinished: BTreeSet<SlotId>,
@@ -80,7 +81,7 @@ pub(crate) struct Source {
 }
 
 impl Source {
-    pub(crate) fn new(layout: ChangeLayout, slots: &[SlotId]) -> Self {
+    pub(crate) fn new(layout: Divisions, slots: &[SlotId]) -> Self {
         Self {
             layout,
             walks: slots.iter().map(|slot| (*slot, Walk::new())).collect(),
@@ -113,7 +114,7 @@ impl Source {
     }
 
     fn fail(&mut self, why: &'static str) {
-        *self = Self { failure: Some(why), ..Self::new(ChangeLayout::default(), &[]) };
+        *self = Self { failure: Some(why), ..Self::new(Divisions::default(), &[]) };
     }
 
     /// The answer to a read that has been executed before.
@@ -131,11 +132,11 @@ impl Source {
         }
     }
 
-    /// Walks on in the slots that `may_read` admits, and takes the queue.
+    /// Walks on in the slots that `may_read` admits, and takes the queue. `with_usage` adds the usage data of its keys.
     pub(crate) fn read(
         &mut self,
         number: u64,
-        tables: &Tables,
+        (tables, with_usage): (&Tables, bool),
         limits: ShardLimits,
         may_read: impl Fn(SlotId) -> bool,
     ) -> Progress {
@@ -155,12 +156,28 @@ impl Source {
             chunk.parts.iter().for_each(|effects| self.enqueue(slot, effects));
         }
         let queue = std::mem::take(&mut self.queue).into_iter();
-        let copies =
-            queue.map(|((slot, database), mut effects)| (slot, database, Blob(effects.take()))).collect();
+        let mut copies = Vec::new();
+        for ((slot, database), mut effects) in queue {
+            let effects = effects.take();
+            let usage = with_usage.then(|| self.usage_of(tables, &effects)).filter(|usage| !usage.is_empty());
+            copies.push((slot, database, Blob(effects)));
+            copies.extend(usage.map(|usage| (slot, USAGE_DATA, Blob(usage))));
+        }
         let answer = Progress::Read { copies, is_complete: self.unfinished.is_empty(), written_bytes };
         self.behind_since_ns = None;
         self.last_read = Some((number, answer.clone()));
         answer
+    }
+
+    /// The usage data of the keys that these effects are on.
+    fn usage_of(&self, tables: &Tables, effects: &[u8]) -> Vec<u8> {
+        let mut usage = EffectsBuf::default();
+        for (database, effect) in EffectIter::new(effects).map_while(Result::ok) {
+            if let Some((division, key)) = self.layout.of(database).zip(effect.key()) {
+                tables.export_usage(division.route(database).slot_of(key), database, key, &mut usage);
+            }
+        }
+        usage.take()
     }
 
     /// Takes the effects of a slot's next record.

@@ -7,7 +7,7 @@ use carousel_commands::{
     stray_count_subject,
 };
 use carousel_protocol::ids::hash_tag;
-use carousel_protocol::mode_change::ChangeLayout;
+use carousel_protocol::prefixes::{Divisions, Rule, Rules};
 use carousel_protocol::{Database, SlotId, key_slot};
 use carousel_store::{EntryRef, ScanPosition};
 
@@ -38,25 +38,28 @@ fn scan(
 pub(crate) fn measure(
     tables: &Tables,
     slot: SlotId,
-    database: Database,
+    (database, rules): (Database, Rules),
     tags_of: Option<SlotId>,
     from: Cursor,
 ) -> Progress {
     let table = tables.table(slot, database.plain());
-    let home = database.home().or(database.mixed().map(|(home, _)| home));
-    if home != Some(slot) && tags_of.is_none() {
+    let is_home = database.layout().is_some_and(|(home, ..)| home == slot);
+    if !is_home && tags_of.is_none() && *rules.narrow() == Rule::NONE {
         let by_slot = if table.is_empty() { Vec::new() } else { vec![(slot, table.used_bytes() as u64)] };
         return Progress::Measured { by_slot, by_tag: Vec::new(), next: None };
     }
     // What the table itself takes is divided among its keys.
     const CELL_BYTES: u64 = 16;
-    let mut by_slot = vec![0; if table.is_empty() { 0 } else { SlotId::COUNT.into() }];
+    let mut by_slot = vec![0; if is_home && !table.is_empty() { SlotId::COUNT.into() } else { 0 }];
+    let mut own_bytes = 0;
     let mut by_tag = BTreeMap::<_, u64>::new();
     let next = scan(tables, slot, Cursor { database: database.plain(), ..from }, |entry| {
         let natural = key_slot(entry.key());
         let bytes = entry.used_bytes() as u64 + CELL_BYTES;
         match tags_of {
-            None => by_slot[natural.index()] += bytes,
+            _ if !rules.moves(entry.key()) => {}
+            None if is_home => by_slot[natural.index()] += bytes,
+            None => own_bytes += bytes,
             Some(wanted) if wanted == natural => {
                 *by_tag.entry(hash_tag(entry.key()).into()).or_default() += bytes
             }
@@ -64,7 +67,8 @@ pub(crate) fn measure(
         }
         0
     });
-    let by_slot = SlotId::all().zip(by_slot).filter(|(_, bytes)| *bytes > 0).collect();
+    let by_slot =
+        SlotId::all().zip(by_slot).chain([(slot, own_bytes)]).filter(|(_, bytes)| *bytes > 0).collect();
     Progress::Measured { by_slot, by_tag: by_tag.into_iter().collect(), next }
 }
 
@@ -72,7 +76,7 @@ pub(crate) fn measure(
 pub(crate) fn deletions(
     tables: &Tables,
     slot: SlotId,
-    layout: &ChangeLayout,
+    layout: &Divisions,
     from: Cursor,
 ) -> (BTreeMap<Database, EffectsBuf>, Option<Cursor>) {
     let mut all = BTreeMap::<_, EffectsBuf>::new();
@@ -80,13 +84,16 @@ pub(crate) fn deletions(
     while let Some((database, table)) = next.and_then(|next| tables.table_from(slot, next)) {
         next = tables.walk_behind(slot, database).map(|behind| behind.database);
         let start = if database == from.database { from } else { Cursor { database, position: 0 } };
-        let split = layout.databases.get(&database.get()).filter(|split| split.has_strays_in(slot));
-        let rest = match split {
+        let rest = match layout.of(database).filter(|division| division.split.has_strays_in(slot)) {
             _ if table.is_empty() => None,
             _ if database == Database::RESERVED => delete_items(tables, slot, layout, start, &mut all),
-            Some(split) if split.has_strays_at_home() => {
-                delete_at_home(tables, slot, split.route(database), start, all.entry(database).or_default())
-            }
+            Some(division) if division.has_strays_among_keys_in(slot) => delete_among_keys(
+                tables,
+                slot,
+                division.route(database),
+                start,
+                all.entry(database).or_default(),
+            ),
             Some(_) => {
                 all.entry(database).or_default().push(database, &Effect::Clear);
                 None
@@ -101,24 +108,24 @@ pub(crate) fn deletions(
 }
 
 /// `routed` is the database in its present layout.
-fn delete_at_home(
+fn delete_among_keys(
     tables: &Tables,
-    home: SlotId,
+    slot: SlotId,
     routed: Database,
     from: Cursor,
     out: &mut EffectsBuf,
 ) -> Option<Cursor> {
     let database = routed.plain();
     let mut deleted = 0;
-    let next = scan(tables, home, from, |entry| {
-        if routed.slot_of(entry.key()) == home {
+    let next = scan(tables, slot, from, |entry| {
+        if routed.slot_of(entry.key()) == slot {
             return 0;
         }
         out.push(database, &Effect::Delete { key: entry.key() });
         deleted += 1;
         ITEM_COST + entry.key().len()
     });
-    let count = tables.stored_stray_count(home, database);
+    let count = tables.stored_stray_count(slot, database);
     if deleted > 0 && count > 0 {
         store_stray_count(database, count.saturating_sub(deleted), out);
     }
@@ -129,15 +136,12 @@ fn delete_at_home(
 fn delete_items(
     tables: &Tables,
     slot: SlotId,
-    layout: &ChangeLayout,
+    layout: &Divisions,
     from: Cursor,
     all: &mut BTreeMap<Database, EffectsBuf>,
 ) -> Option<Cursor> {
     let is_stray = |&(database, natural): &(Database, SlotId)| {
-        layout
-            .databases
-            .get(&database.get())
-            .is_some_and(|split| split.route(database).place(natural) != slot)
+        layout.of(database).is_some_and(|division| division.route(database).place(natural) != slot)
     };
     scan(tables, slot, from, |entry| {
         let key = entry.key();

@@ -10,7 +10,8 @@ use carousel_cluster::config::{
     WantedModes, apply,
 };
 use carousel_cluster::planted::plant;
-use carousel_commands::{Dice, DirtyFlag, Now, OnceRequest, scan_cursor_home, scan_cursor_slot, slot_cursor};
+use carousel_protocol::prefixes::Rule;
+use carousel_commands::{RuledCursor, parse_cluster_cursor, Dice, DirtyFlag, Now, OnceRequest, scan_cursor_home, scan_cursor_slot, slot_cursor};
 use carousel_protocol::command_table::coordination::Batch;
 use carousel_protocol::resp::Version;
 use carousel_protocol::{Incarnation, NodeId, ShardId, key_slot};
@@ -114,6 +115,9 @@ impl Node {
 
     /// One call of a scan, as a proxy makes it. Returns the next cursor.
     fn scan(&mut self, cursor: u64, found: &mut BTreeSet<Vec<u8>>) -> u64 {
+        let ruled = self.database().rules().map(|_| RuledCursor::after(self.state.databases.rule_switches));
+        let text = cursor.to_string().into_bytes();
+        let cursor = ruled.map_or_else(|| parse_cluster_cursor(&text), |ruled| ruled.parse(&text)).unwrap();
         let frontier = self.database().mixed().map_or(SlotId::COUNT, |(_, frontier)| frontier);
         let (slots, end) = match scan_cursor_home(self.database(), cursor) {
             Some(home) => (vec![home], None),
@@ -127,7 +131,7 @@ impl Node {
             panic!("{cursor}")
         };
         found.extend(keys.into_iter().map(|key| key.0));
-        cursor.or(end.map(slot_cursor)).unwrap_or(0)
+        cursor.or(end.map(slot_cursor)).map_or(0, |next| ruled.map_or(next, |ruled| ruled.mark(next)))
     }
 
     /// All that clients can see, in an order that does not depend on the layout.
@@ -310,7 +314,7 @@ impl World {
     fn switch(&mut self, copier: &mut Copier) {
         self.freeze();
         self.copy(copier, Reading::Last).unwrap();
-        let revision = Facts::of(&self.node.shard.tables, &[0].into()).revision;
+        let revision = Facts::of(&self.node.shard.tables, &[0].into(), &BTreeMap::new()).revision;
         self.node.advance(Transition::Switch { revision });
     }
 
@@ -379,6 +383,33 @@ fn clients_see_the_same_keys_in_every_layout_and_a_scan_misses_none() {
 }
 
 #[test]
+fn clients_see_the_same_keys_from_each_rule_to_the_next() {
+    let names = |names: &[&str]| names.iter().map(|name| (*name).into()).collect();
+    // Keys leave, leave beside others, move both ways, leave with the sessions, and return in the same ways.
+    let rules = [
+        Rule::Only(names(&["s"])),
+        Rule::Only(names(&["kept", "l", "s"])),
+        Rule::Except(names(&["l{a}", "t"])),
+        Rule::ALL,
+        Rule::Only(names(&["h", "kept"])),
+        Rule::NONE,
+    ];
+    let mut world = World::new(1);
+    for rule in &rules {
+        let wanted = WantedModes { numbers: [0].into(), ..WantedModes::default() };
+        for goal in world.node.state.goals_for(&wanted, rule) {
+            world.node.agree(&entry(goal.entry(&world.node.state.databases, ChangeOptions::default())));
+            let frontiers = if goal.wanted.is_unsharded { [FRONTIERS[2], 0] } else { [FRONTIERS[1], SlotId::COUNT] };
+            frontiers.into_iter().for_each(|frontier| world.move_to(frontier));
+        }
+        assert_eq!((world.node.state.databases.rule_of(0), &world.node.state.databases.change), (rule, &None));
+        world.check();
+    }
+    assert!(world.scans > 0);
+    assert_eq!(world.node.shard.tables.keys_total(), world.model.shard.tables.keys_total());
+}
+
+#[test]
 fn a_frozen_database_takes_no_write() {
     finds(&[Bug::WritePastFreeze], || {
         let mut world = World::new(1);
@@ -419,7 +450,7 @@ fn a_coordinator_that_has_the_switch_first_finds_sessions_and_the_keys_of_condit
     world.copy(&mut copier, Reading::Last).unwrap();
     let slot = key_slot(b"moving");
     let batch = request(&format!("CO.EXEC moving ONCE {session} 1 ANYSLOT DO 2 GET other"));
-    let once = OnceRequest::of(Database::MAIN, batch.argv(), &Batch::parse(batch.argv()).unwrap()).ok();
+    let once = OnceRequest::of(Database::MAIN, batch.argv(), &Batch::parse(batch.argv()).unwrap());
     let check =
         Check { database: Database::MAIN, key: Blob(b"moving".into()), test: Test::Value(Blob(b"1".into())) };
     let id = world.node.shard.transactions().new_txn_id(NOW);
@@ -494,7 +525,7 @@ fn a_flush_spoils_the_copy_and_leaves_no_count_of_strays() {
     world.node.agree(&entry(ChangeEntry::Cancel));
     let mut copier = world.begin_piece(FRONTIERS[1]);
     assert_eq!(world.node.run_on_all("FLUSHDB"), "+OK\r\n");
-    assert!(Facts::of(&world.node.shard.tables, &[0].into()).was_flushed);
+    assert!(Facts::of(&world.node.shard.tables, &[0].into(), &BTreeMap::new()).was_flushed);
     assert!(world.copy(&mut copier, Reading::Live).is_err());
     world.node.run("SET {last}key 1");
     assert_eq!(world.node.run_on_all("DBSIZE"), ":1\r\n");
@@ -553,7 +584,7 @@ fn a_session_with_keys_of_another_slot_is_named() {
     let mut node = Node::new();
     assert_ne!(key_slot(b"a"), key_slot(b"b"));
     let session = node.run("CO.OPEN a 1000").lines().nth(1).unwrap().to_owned();
-    let pinned = |node: &Node| Vec::from_iter(Facts::of(&node.shard.tables, &[0].into()).pinned_sessions);
+    let pinned = |node: &Node| Vec::from_iter(Facts::of(&node.shard.tables, &[0].into(), &BTreeMap::new()).pinned_sessions);
     node.run(&format!("CO.LOCK a {session} 1"));
     assert!(pinned(&node).is_empty());
     node.run(&format!("CO.LOCK b {session} 2"));

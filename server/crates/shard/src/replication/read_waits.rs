@@ -9,8 +9,8 @@ use crate::changed_keys::ChangedKeys;
 use crate::{CommitWait, Request, Slots};
 
 /// Whether a request's reply depends on nothing but the keys that it names.
-fn sees_only_its_keys(Request { spec, database, .. }: Request<'_>) -> bool {
-    database.home().is_some()
+fn sees_only_its_keys(Request { spec, database, slot, .. }: Request<'_>) -> bool {
+    database.lasting_home() == Some(slot)
         && spec.place == Place::Key
         && spec.flags.contains(Flags::READONLY)
         && !(spec.id == CommandId::SortRo || spec.id.is_coordination() || spec.routes_by_other_than_keys())

@@ -38,7 +38,7 @@ impl Blocking<'_> {
 
     /// Removes a client from all queues, if it is in any.
     pub fn unblock(&mut self, connection: u64) {
-        self.0.blocked.remove_waiter(&mut self.0.effects, &mut self.0.turn, connection);
+        self.0.blocked.withdraw(&self.0.tables, &mut self.0.effects, &mut self.0.turn, connection);
     }
 
     /// Answers a waiting `CO.LOCK` or `CO.WATCH` whose time is over, unless it has been claimed.

@@ -1,10 +1,14 @@
 //! Executes the steps of a [change of mode](crate::mode_change).
 
-use carousel_cluster::config::ChangeStage;
+use std::collections::BTreeSet;
+
+use carousel_cluster::config::{ChangeStage, Feature, ModeChange};
 use carousel_cluster::planted::{Bug, is_planted};
 use carousel_commands::{
-    EffectIter, EffectsBuf, Now, owner_of_item, prepare_for_items, relocation_mark, store_stray_count,
+    Effect, EffectIter, EffectsBuf, Now, Tracking, owner_of_item, prepare_for_items, relocation_mark,
+    store_stray_count,
 };
+use carousel_protocol::prefixes::Rules;
 use carousel_protocol::{Database, SlotId};
 
 use crate::blob::Blob;
@@ -12,7 +16,7 @@ use crate::command::ReserveLog;
 use crate::distributed::stored::{REQUESTS, stored};
 use crate::mode_change::source::Source;
 use crate::mode_change::table_steps::{deletions, measure};
-use crate::mode_change::{Cursor, Progress, Reading, Step, Task, disturbed};
+use crate::mode_change::{Cursor, Progress, Reading, Step, Task, USAGE_DATA, disturbed};
 use crate::view::Upkeep;
 use crate::{Refusal, Shard};
 
@@ -43,16 +47,19 @@ impl Shard {
             || state.as_ref().and_then(|state| state.databases.change.as_ref()).ok_or_else(disturbed);
         let progress = match &step.task {
             &Task::Measure { database, tags_of, from } => {
-                measure(&self.tables, slot, database, tags_of, from)
+                measure(&self.tables, slot, (database, Rules::default()), tags_of, from)
+            }
+            &Task::MeasureMoving { database, tags_of, from, rules } => {
+                measure(&self.tables, slot, (database, rules), tags_of, from)
             }
             Task::Read { number, slots, reading } => {
                 if *number == 1 && self.copying.source.is_none() {
                     self.reset_lossy_sources(now, slots)?;
-                    self.copying.source = Some(Box::new(Source::new(change()?.layout.clone(), slots)));
+                    self.copying.source = Some(Box::new(Source::new(change()?.divisions(), slots)));
                 }
                 // After a pause has been given up, no switch follows this read.
                 let is_last = *reading == Reading::Last && change()?.stage == ChangeStage::Frozen;
-                self.read_piece(*number, is_last)?
+                self.read_piece(now, *number, is_last)?
             }
             Task::Write { number, copies } => {
                 self.admit_copies(slot, copies, change()?.options.may_evict, room)?;
@@ -61,8 +68,7 @@ impl Shard {
                         .iter()
                         .for_each(|(database, effects)| self.write_copies(now, slot, *database, effects));
                 }
-                let keys_of = |&(database, _): &_| (database, self.tables.table(slot, database).len() as u64);
-                Progress::Written(copies.iter().map(keys_of).collect())
+                self.count_copies(slot, copies, change()?)
             }
             &Task::Sweep { from } => Progress::Swept(self.sweep_strays(slot, from, room)?),
         };
@@ -91,7 +97,7 @@ impl Shard {
         self.sessions.change_timers(&mut self.tables, now);
     }
 
-    fn read_piece(&mut self, number: u64, is_last: bool) -> Result<Progress, Refusal> {
+    fn read_piece(&mut self, now: Now, number: u64, is_last: bool) -> Result<Progress, Refusal> {
         let source = self.copying.source.as_ref().ok_or_else(disturbed)?;
         if let Some(answer) = source.repeated(number)? {
             return Ok(answer);
@@ -107,8 +113,11 @@ impl Shard {
         }
         let mut source = self.copying.source.take().expect("it was there");
         self.turn.news |= source.is_behind();
+        self.tables.begin_command(now.unix_ms, false);
         let may_read = |slot| self.admit_slot(slot, false).is_ok();
-        let answer = source.read(number, &self.tables, self.config.options.limits, may_read);
+        let with_usage =
+            self.tables.tracking() != Tracking::Off && self.config.require(Feature::Prefixes).is_ok();
+        let answer = source.read(number, (&self.tables, with_usage), self.config.options.limits, may_read);
         self.copying.source = Some(source);
         Ok(answer)
     }
@@ -134,7 +143,33 @@ impl Shard {
         room(self.turn_log_bytes() + bytes + self.config.log_bytes_left(true)).map_err(Refusal::of_log)
     }
 
+    /// The answer to a write, also to a repeated one.
+    fn count_copies(&self, slot: SlotId, copies: &[(Database, Blob)], change: &ModeChange) -> Progress {
+        let copies = copies.iter().filter(|(database, _)| *database != USAGE_DATA);
+        if change.rules.is_empty() {
+            let keys_of = |&(database, _): &_| (database, self.tables.table(slot, database).len() as u64);
+            return Progress::Written(copies.map(keys_of).collect());
+        }
+        let effects = copies.flat_map(|(_, effects)| EffectIter::new(effects).map_while(Result::ok));
+        let sources: BTreeSet<_> = effects
+            .filter_map(|(database, effect)| Some((database, self.source_of(database, &effect)?)))
+            .collect();
+        let strays_from = |(database, source)| {
+            (database, source, self.copying.strays.get(&(database, slot, source)).copied().unwrap_or(0))
+        };
+        Progress::WrittenFrom(sources.into_iter().map(strays_from).collect())
+    }
+
+    /// The slot of the key whose copy an effect changes. `None` for coordination state.
+    fn source_of(&self, database: Database, effect: &Effect<'_>) -> Option<SlotId> {
+        Some(self.tables.modes.division_of(database)?.route(database).slot_of(effect.key()?))
+    }
+
     fn write_copies(&mut self, now: Now, slot: SlotId, database: Database, effects: &[u8]) {
+        if database == USAGE_DATA {
+            self.tables.begin_command(now.unix_ms, false);
+            return self.tables.import_usage(slot, effects);
+        }
         self.reset_in_own_record(now, slot);
         let bytes_before = self.tables.used_bytes();
         let keys_before = self.tables.table(slot, database).len() as u64;
@@ -142,7 +177,12 @@ impl Shard {
         if self.apply_silently(slot, effects) {
             prepare_for_items(&mut self.tables, &mut self.effects, now, slot);
         }
-        if self.tables.modes.split_of(database).is_some_and(|split| split.has_strays_at_home()) {
+        if self
+            .tables
+            .modes
+            .division_of(database)
+            .is_some_and(|division| division.has_strays_among_keys_in(slot))
+        {
             let keys = self.tables.table(slot, database).len() as u64;
             let count = (self.tables.stored_stray_count(slot, database) + keys).saturating_sub(keys_before);
             let mut counted = EffectsBuf::default();
@@ -160,7 +200,7 @@ impl Shard {
     ) -> Result<Option<Cursor>, Refusal> {
         let change =
             self.cluster().and_then(|state| state.databases.change.as_ref()).ok_or_else(disturbed)?;
-        let (mut all, next) = deletions(&self.tables, slot, &change.layout, from);
+        let (mut all, next) = deletions(&self.tables, slot, &change.divisions(), from);
         all.retain(|_, effects| effects.len_bytes() > 0);
         if !all.is_empty() {
             self.admit_unless_standby(slot)?;
@@ -181,10 +221,18 @@ impl Shard {
     fn apply_silently(&mut self, slot: SlotId, effects: &[u8]) -> bool {
         self.effects.adopt(slot, effects);
         let mut has_items = false;
+        let change = self.cluster().and_then(|state| state.databases.change.as_ref());
+        let counts_sources = change.is_some_and(|change| change.is_copying() && !change.rules.is_empty());
         for (database, effect) in EffectIter::new(effects).map_while(Result::ok) {
             has_items |= database == Database::RESERVED && effect.key().and_then(owner_of_item).is_some();
+            let keys_before = self.tables.table(slot, database).len() as u64;
             self.tables.apply(slot, database, &effect);
             self.effects.count(1);
+            if counts_sources && let Some(source) = self.source_of(database, &effect) {
+                let strays = self.copying.strays.entry((database, slot, source)).or_default();
+                *strays =
+                    (*strays + self.tables.table(slot, database).len() as u64).saturating_sub(keys_before);
+            }
         }
         has_items
     }

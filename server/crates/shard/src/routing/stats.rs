@@ -113,6 +113,14 @@ impl Stats<'_> {
     pub fn keys_by_database(&self) -> Vec<DatabaseKeys> {
         let mut counted =
             self.0.tables.keys_by_database(&|slot| !matches!(self.0.serve(slot), Serve::Elsewhere));
+        let tables = &self.0.tables;
+        for of in counted.iter_mut().filter(|of| tables.modes.division_of(of.database).is_some()) {
+            let slots = tables.slots().filter(|slot| !matches!(self.0.serve(*slot), Serve::Elsewhere));
+            let strays =
+                slots.map(|slot| tables.table(slot, of.database).len() - tables.own_len(slot, of.database));
+            of.keys = of.keys.saturating_sub(strays.sum::<usize>() as u64);
+            of.volatile = of.volatile.min(of.keys);
+        }
         for of in counted.iter_mut().filter(|of| of.volatile > 0) {
             of.mean_ttl_ms = self.0.expire_cycle.mean_ttl_ms(of.database);
         }

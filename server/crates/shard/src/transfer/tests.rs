@@ -120,7 +120,7 @@ fn failbacks_wait_for_a_change_of_mode_unless_that_begins_no_piece() {
     let Membership::Member { state, .. } = &mut config.standing else { unreachable!() };
     let wanted =
         WantedModes { numbers: [1].into(), is_unsharded: true, is_standalone: None, homes: [].into() };
-    let change = state.mode_change_for(&wanted, ChangeOptions::default());
+    let change = state.mode_change_for(&wanted, ChangeOptions::default(), &Default::default());
     Arc::make_mut(state).databases.change = Some(change);
     let cx = &mut Context { config: &config, slots: &mut slots, tables: &tables, turn: &mut turn };
     offering(cx);

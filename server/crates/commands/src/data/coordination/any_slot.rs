@@ -32,6 +32,29 @@ pub enum BatchEnd<'a> {
     Executed(&'a [&'a [u8]]),
 }
 
+impl BatchEnd<'_> {
+    /// The batch's reply in RESP2.
+    pub fn reply(&self, revision: u64) -> Vec<u8> {
+        let mut out = Vec::new();
+        let mut reply = ReplyWriter::new(&mut out, Version::Resp2);
+        match self {
+            Self::Failed(index) => {
+                reply.array(2);
+                reply.integer(0);
+                reply.integer((*index).into());
+            }
+            Self::Executed(replies) => {
+                reply.array(3);
+                reply.integer(1);
+                reply.integer(revision as i64);
+                reply.array(replies.len());
+                replies.iter().for_each(|one| reply.out.extend_from_slice(one));
+            }
+        }
+        out
+    }
+}
+
 /// Whether the request is a valid `CO.EXEC ... ANYSLOT` that names keys of several slots.
 pub fn spans_slots(argv: Argv<'_>) -> bool {
     // Most batches have no `ANYSLOT`, and are not parsed here.
@@ -66,25 +89,30 @@ pub fn batch_reply_in(version: Version, resp2: &[u8]) -> Vec<u8> {
     out
 }
 
-impl OnceRequest {
-    /// Checks the commands of an `ANYSLOT` batch, and returns its `ONCE` clause.
-    ///
-    /// # Errors
-    /// A command is not allowed, or names several slots.
-    pub fn of(database: Database, argv: Argv<'_>, batch: &Batch<'_>) -> Result<Self, CommandError> {
-        for &(spec, argv) in &batch.commands {
-            check_command(spec, argv)?;
-            let mut slots = spec.key_indices(argv).map(|index| key_slot(argv.get(index)));
-            let first = slots.next();
-            let has_patterns =
-                matches!(spec.id, CommandId::Sort | CommandId::SortRo) && looks_up_keys(spec, argv);
-            if has_patterns || slots.any(|slot| Some(slot) != first) {
-                return Err(CommandError::CrossSlot);
-            }
+/// Checks the commands of a batch that uses several slots.
+///
+/// # Errors
+/// A command is not allowed, or names several slots.
+pub fn check_batch_across_slots(database: Database, batch: &Batch<'_>) -> Result<(), CommandError> {
+    for &(spec, argv) in &batch.commands {
+        check_command(spec, argv)?;
+        let mut slots = spec.key_indices(argv).map(|index| database.slot_of(argv.get(index)));
+        let first = slots.next();
+        let has_patterns =
+            matches!(spec.id, CommandId::Sort | CommandId::SortRo) && looks_up_keys(spec, argv);
+        if has_patterns || slots.any(|slot| Some(slot) != first) {
+            return Err(CommandError::CrossSlot);
         }
-        let once = batch.once.ok_or(CommandError::Syntax)?;
+    }
+    Ok(())
+}
+
+impl OnceRequest {
+    /// The `ONCE` clause of a batch, if it has one.
+    pub fn of(database: Database, argv: Argv<'_>, batch: &Batch<'_>) -> Option<Self> {
+        let once = batch.once?;
         let (number, acknowledged) = (once.number, once.acknowledged);
-        Ok(Self {
+        Some(Self {
             database,
             session: once.session.into(),
             number,
@@ -123,22 +151,7 @@ impl OnceRequest {
         end: &BatchEnd<'_>,
     ) -> Vec<u8> {
         let mut state = Writer { tables, effects, now, slot, database: self.database };
-        let (revision, mut out) = (state.revision(), Vec::new());
-        let mut reply = ReplyWriter::new(&mut out, Version::Resp2);
-        match end {
-            BatchEnd::Failed(index) => {
-                reply.array(2);
-                reply.integer(0);
-                reply.integer((*index).into());
-            }
-            BatchEnd::Executed(replies) => {
-                reply.array(3);
-                reply.integer(1);
-                reply.integer(revision as i64);
-                reply.array(replies.len());
-                replies.iter().for_each(|one| reply.out.extend_from_slice(one));
-            }
-        }
+        let out = end.reply(state.revision());
         if let Ok((id, session)) = session::find(state.read(), &self.session)
             && !session.is_acknowledged(self.number)
             && state.read().remembered(id, self.number).is_none()

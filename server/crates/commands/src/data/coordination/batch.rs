@@ -64,6 +64,11 @@ pub(super) fn keys_of<'a>(batch: &Batch<'a>) -> impl Iterator<Item = &'a [u8]> {
     batch.conditions.iter().map(|(key, _)| *key).chain(of_commands)
 }
 
+/// The same for a request. A malformed one has none.
+pub fn batch_keys(argv: Argv<'_>) -> Vec<&[u8]> {
+    Batch::parse(argv).map(|batch| keys_of(&batch).collect()).unwrap_or_default()
+}
+
 /// Identifies a request across its retries, which may carry another `ACK`.
 pub(super) fn digest_of(argv: Argv<'_>, batch: &Batch<'_>) -> [u8; DIGEST_BYTES] {
     let mut digest = Xxh3::new();

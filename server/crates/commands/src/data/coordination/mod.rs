@@ -27,8 +27,8 @@ use carousel_protocol::command_table::{CommandId, CommandSpec};
 use carousel_protocol::resp::Argv;
 use carousel_protocol::resp::number::parse_i64;
 
-pub use batch::condition_holds;
 pub(crate) use batch::execute_batch;
+pub use batch::{batch_keys, condition_holds};
 pub use history::{HistoryExtent, drop_oldest_events, history_extent};
 pub use keys::version_tracked_writes;
 pub use lock::writes_lock;
@@ -44,6 +44,9 @@ use super::exec::{self, Exec, Outcome};
 use crate::error::CommandError;
 
 pub(super) fn execute(spec: &'static CommandSpec, exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+    if matches!(spec.id, CommandId::CoPut | CommandId::CoGet | CommandId::CoWatch | CommandId::CoLock) {
+        relocation::admit_by_rules(exec, argv)?;
+    }
     match spec.id {
         CommandId::CoOpen => session::open(exec, argv),
         CommandId::CoPing => session::ping(exec, argv),

@@ -3,6 +3,10 @@
 //! A tracked key keeps its version, and a session keeps its id. Events stay behind, and the database's
 //! [revision floor](crate::CoordinationWork::revision_floors) makes its watchers read again.
 
+use std::collections::BTreeMap;
+
+use carousel_protocol::prefixes::Rules;
+use carousel_protocol::resp::Argv;
 use carousel_protocol::{Database, SlotId, has_hash_tag, key_slot};
 
 use super::backup::role_subject;
@@ -11,10 +15,11 @@ use super::state::{
     encode,
 };
 use super::{lock, session};
-use crate::Now;
+use crate::data::exec::{Exec, Outcome};
 use crate::effect::{Effect, EffectSink, EffectsBuf, ItemsBuf, encode_score};
 use crate::keyspace::coordination::{SessionId, TRACKED, state_name};
 use crate::keyspace::tables::Tables;
+use crate::{CommandError, Now};
 
 /// The database and the slot of the keys with which an item of the reserved database moves. `None` if it stays.
 pub fn owner_of_item(name: &[u8]) -> Option<(Database, SlotId)> {
@@ -76,6 +81,41 @@ pub fn obstacle_of_session(tables: &Tables, id: SessionId) -> Option<String> {
         }
     };
     Some(format!("session {} of database {} {why}", session::text_of(id.slot, id.revision), id.database))
+}
+
+/// Refuses a command on a lock or a tracked key, if a rule of prefixes parts that key from the sessions.
+pub(super) fn admit_by_rules(exec: &Exec<'_>, argv: Argv<'_>) -> Outcome {
+    let modes = &exec.tables.modes;
+    let rules = modes
+        .division_of(exec.database)
+        .map(|division| division.rules)
+        .or(modes.route(exec.database).rules());
+    let Some(rule) = rules.map(Rules::rule_for_sessions) else { return Ok(()) };
+    let is_sequential =
+        argv.iter().skip(2).step_by(2).any(|option| option.eq_ignore_ascii_case(b"SEQUENTIAL"));
+    match rule.spreads(argv.get(1)) || is_sequential && rule.spreads_any(argv.get(1)) {
+        true => Err(CommandError::Spread(rule)),
+        false => Ok(()),
+    }
+}
+
+/// Names the locks and tracked keys of a slot that the `rules` of their databases would part from the sessions.
+pub fn obstacles_to_rules<'a>(
+    tables: &'a Tables,
+    slot: SlotId,
+    rules: &'a BTreeMap<u16, Rules>,
+) -> impl Iterator<Item = String> + 'a {
+    tables.table(slot, Database::RESERVED).iter().filter_map(move |item| {
+        let (database, key) = role_subject(item.key())?;
+        let rule = rules.get(&database.get())?.rule_for_sessions();
+        let why = || {
+            format!(
+                "the rule '{rule}' spreads the lock or tracked key '{}' of database {database}",
+                key.escape_ascii()
+            )
+        };
+        rule.spreads(key).then(why)
+    })
 }
 
 /// Appends the effects that give a key of this slot the same version in another slot.

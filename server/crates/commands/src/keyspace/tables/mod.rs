@@ -6,6 +6,7 @@ mod lending;
 mod observed;
 mod sampled;
 pub(crate) mod strays;
+mod usage_data;
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -96,6 +97,8 @@ pub struct Tables {
     pub coordination: CoordinationWork,
     /// Finds the busiest keys and slots.
     pub sampler: Sampler,
+    /// Notes which keys are used together.
+    pub prefixes: super::prefixes::PrefixWatch,
 }
 
 impl Tables {
@@ -131,6 +134,7 @@ impl Tables {
             dice,
             estimates: Estimates::default(),
             keeps_idle_times: false,
+            prefixes: Default::default(),
             keeps_due: false,
             is_read_only: false,
             bytes_max: usize::MAX,

@@ -1,7 +1,7 @@
 //! Counts the [strays](crate::keyspace::modes::Modes::is_stray) of a change of mode, so that `DBSIZE` can leave them out.
 //!
-//! In a database's home, strays and other keys share a table. So the change keeps their number in the home's reserved database,
-//! under the kind `y` and the database's number (2 bytes, big-endian). The value is 8 bytes, big-endian.
+//! In a database's home, strays and other keys share a table. They also do in its other slots, if a rule keeps some keys there. So the
+//! change keeps their number in the slot's reserved database, under the kind `y` and the database's number (2 bytes, big-endian). The value is 8 bytes, big-endian.
 
 use carousel_protocol::{Database, SlotId};
 
@@ -11,7 +11,7 @@ use crate::keyspace::coordination::state_name;
 
 const STRAY_COUNT: u8 = b'y';
 
-/// Appends the effect that stores the number of a database's strays in its home.
+/// Appends the effect that stores the number of a database's strays in a slot.
 pub fn store_stray_count(database: Database, count: u64, out: &mut EffectsBuf) {
     let key = &state_name(STRAY_COUNT, database, b"");
     out.push(Database::RESERVED, &Effect::Set { key, value: &count.to_be_bytes(), expire_at_ms: None });
@@ -35,9 +35,9 @@ impl Tables {
     #[inline]
     pub fn own_len(&self, slot: SlotId, database: Database) -> usize {
         let len = self.table(slot, database).len();
-        match self.modes.split_of(database).filter(|split| split.has_strays_in(slot)) {
+        match self.modes.division_of(database).filter(|division| division.split.has_strays_in(slot)) {
             None => len,
-            Some(split) if split.has_strays_at_home() => {
+            Some(division) if division.has_strays_among_keys_in(slot) => {
                 len.saturating_sub(self.stored_stray_count(slot, database) as usize)
             }
             Some(_) => 0,

@@ -112,12 +112,19 @@ impl Usage {
         let mut rates = self.rates.clone().lock_owned().await;
         let elapsed = rates.begin_period();
         let elapsed_ms = elapsed.as_millis() as u64;
-        let samples = self.on_shards(move |core| core.tables.sampler.take(elapsed_ms)).await;
-        let database_rates = self.database_rates.clone();
         let state = self.view.map().state.clone();
+        let for_shards = state.clone();
+        let take = move |core: &mut Shard| {
+            super::prefixes::keep_watching(core, &for_shards, elapsed_ms);
+            core.tables.sampler.take(elapsed_ms)
+        };
+        let samples = self.on_shards(take).await;
+        let database_rates = self.database_rates.clone();
         let adding = tokio::task::spawn_blocking(move || {
             rates.add(elapsed, &samples);
-            database_rates.lock().add(elapsed, &samples, &state.databases.homes);
+            let mut homes = state.databases.homes.clone();
+            homes.retain(|number, _| !state.databases.rules.contains_key(number));
+            database_rates.lock().add(elapsed, &samples, &homes);
         });
         let _ = adding.await;
     }

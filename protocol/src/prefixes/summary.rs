@@ -1,0 +1,72 @@
+//! The reply of `CAROUSEL PREFIXES`: how large a database's prefixes are, and how their keys are used together.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+/// One database that has a home, and keys or requests.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct PrefixSummary {
+    /// What `SELECT` takes.
+    pub number: u16,
+    /// For how long the home's primary has watched the requests. `None` if it has not answered.
+    pub watched_s: Option<u64>,
+    /// Some uses were not recorded, because there are too many prefixes.
+    pub is_incomplete: bool,
+    /// The number of keys that were looked at.
+    pub sampled_keys: u64,
+    /// Those were not all keys, so the sizes are estimates.
+    pub is_estimate: bool,
+    /// The largest first. The empty prefix stands for keys without one.
+    pub prefixes: Vec<Prefix>,
+    /// Those of the request's prefixes that no sampled key has.
+    pub unmatched: Vec<String>,
+}
+
+/// Part of a [`PrefixSummary`].
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Prefix {
+    /// The beginning of its keys.
+    pub prefix: String,
+    /// Their number.
+    pub keys: u64,
+    /// Their memory.
+    pub bytes: u64,
+    /// What was seen of those that are in the home.
+    pub uses: PrefixUses,
+}
+
+/// The requests that would suffer if a prefix were spread. Each has used one of its keys together with a key of another slot.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct PrefixUses {
+    /// The digests of scripts and the names of functions.
+    pub scripts: BTreeSet<String>,
+    /// One of those would fail after it has written, because it has used an undeclared key then.
+    pub fails_after_write: bool,
+    /// One has used a command on all keys, which it could no longer.
+    pub uses_all_keys: bool,
+    /// The most that one run would copy between nodes.
+    pub copied_bytes: u64,
+    /// Other commands by name, and `EXEC`. False for those that can be divided by key, such as `MGET`.
+    pub commands: BTreeMap<String, bool>,
+    /// It has locks or tracked keys, so it cannot be spread unless all keys are.
+    pub has_locks: bool,
+    /// The prefixes with which it shares a hash tag in some request. A rule must not part them.
+    pub shares_tag_with: BTreeSet<String>,
+}
+
+impl PrefixUses {
+    /// Adds those of another prefix.
+    pub fn merge(&mut self, other: &Self) {
+        self.scripts.extend(other.scripts.iter().cloned());
+        self.fails_after_write |= other.fails_after_write;
+        self.uses_all_keys |= other.uses_all_keys;
+        self.copied_bytes = self.copied_bytes.max(other.copied_bytes);
+        self.commands.extend(other.commands.clone());
+        self.has_locks |= other.has_locks;
+        self.shares_tag_with.extend(other.shares_tag_with.iter().cloned());
+    }
+}

@@ -212,3 +212,20 @@ def test_names_stay_text_and_passwords_stay_hidden(browser):
         assert browser.texts("main script, main img") == [] and browser.evaluate("window.ran") is None
         assert "sesame" not in browser.evaluate("document.documentElement.outerHTML")
         look(browser, "lone")
+
+
+def test_a_partly_sharded_database_shows_its_rule_and_its_prefixes(browser):
+    with harness.Cluster(admin=True).create(3, "--standalone") as cluster:
+        node = cluster.nodes[0]
+        with Client(node.port) as client:
+            for prefix, count in (("cache:", 3_000), ("session:", 500), ("<b>bold:", 100)):
+                client.pipeline(*(["SET", f"{prefix}{n}", "x" * 200] for n in range(count)))
+        browser.open(f"http://{node.admin_address}/")
+        browser.await_text("#prefixes code", "<b>bold:")
+        cluster.admin("database", "shard", 0, "--only", "cache:", "--only", "session:")
+        browser.await_text("#prefixes b", "Database 0 spreads only cache: session:")
+        browser.await_text(cell(1, "Database"), "partly sharded")
+        browser.await_text(cell(1, "Keys"), "3,600")
+        browser.await_text("#events li", "a change of mode is done")
+        assert is_visible(browser, "#ring")
+        look(browser, "partly-sharded")

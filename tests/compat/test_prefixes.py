@@ -139,7 +139,8 @@ def test_requests_in_the_home_have_the_rules_of_one_server(tmp_path):
         assert [worker.reply()[1] for worker in workers] == list("012345")
         # With a spread key, a request is a transaction across nodes.
         assert client.call("EVAL", "return redis.call('GET', 'cache:1')", 0) == f"{1:100}"
-        assert client.call("EVAL", "redis.call('INCR', KEYS[1]) return redis.call('DEL', KEYS[2])", 2, "n", "cache:2") == 1
+        script = "redis.call('INCR', KEYS[1]) return redis.call('DEL', KEYS[2])"
+        assert client.call("EVAL", script, 2, "n", "cache:2") == 1
         assert client.pipeline(["RENAME", "cache:3", "moved"], ["EXISTS", "cache:3", "moved"]) == ["OK", 1]
         assert client.pipeline(["FLUSHDB"], ["DBSIZE"]) == ["OK", 0]
 

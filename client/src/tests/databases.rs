@@ -2,14 +2,22 @@
 
 use std::collections::HashSet;
 
+use carousel_protocol::prefixes::{Rule, Rules};
+use carousel_protocol::{Database, SlotId};
+
 use super::*;
 
 /// Two nodes of a standalone cluster. The second is primary of slot 7 only. `home` answers `CLIENT FORWARD SLOT`.
 async fn standalone(home: Act) -> [MockServer; 2] {
+    standalone_with(home, Act::error("ERR syntax error")).await
+}
+
+/// `layout` answers `CLIENT FORWARD LAYOUT`.
+async fn standalone_with(home: Act, layout: Act) -> [MockServer; 2] {
     let [(first, a), (second, b)] = [listener().await, listener().await];
     [first, second].map(|socket| {
         let slots = Act::slots(&[(0, 6, &a), (7, 7, &b), (8, 16383, &a)]);
-        let home = home.clone();
+        let (home, layout) = (home.clone(), layout.clone());
         let mut cluster_clients = HashSet::new();
         MockServer::on(socket, move |seen| match seen.words.as_str() {
             "CLIENT FORWARD CLUSTER" => {
@@ -19,6 +27,7 @@ async fn standalone(home: Act) -> [MockServer; 2] {
             "CLUSTER SLOTS" if cluster_clients.contains(&seen.connection) => slots.clone(),
             "CLUSTER SLOTS" => Act::error("ERR This instance has cluster support disabled"),
             "CLIENT FORWARD SLOT" => home.clone(),
+            "CLIENT FORWARD LAYOUT" => layout.clone(),
             _ => Act::ok(),
         })
     })
@@ -35,6 +44,22 @@ async fn a_write_reaches_the_primary_of_an_unsharded_database_with_its_settings(
         seen.iter().filter(|seen| seen.connection == connection).map(|seen| seen.words.as_str()).collect();
     assert_eq!(words, ["CLIENT FORWARD ALL", "SELECT 3", "CLIENT QUORUM W 2", "SET k v"]);
     assert_eq!(client.primaries(), [primary.address().clone()]);
+}
+
+#[tokio::test]
+async fn the_rule_chooses_the_node_in_a_partly_sharded_database() {
+    let rules = Rules::of(&Rule::Only(vec!["cache:".into()]));
+    let json = serde_json::to_string(&Database::MAIN.with_rules(SlotId::new(7).unwrap(), 0, rules)).unwrap();
+    let layout = Act::Raw(format!("${}\r\n{json}\r\n", json.len()).into_bytes());
+    let [other, of_home] = standalone_with(Act::Raw(b":7\r\n".into()), layout).await;
+    let client = client_of(&other, quick()).await;
+    for key in ["cache:1", "job"] {
+        client.set(key.as_bytes(), b"v").await.unwrap();
+    }
+    client.command(&[b"CO.OPEN", b"cache:1", b"1000"]).await.unwrap();
+    let counts =
+        [other.count("SET cache:1 v"), of_home.count("SET job v"), of_home.count("CO.OPEN cache:1 1000")];
+    assert_eq!(counts, [1; 3]);
 }
 
 #[tokio::test]

@@ -40,7 +40,7 @@ fn a_history_that_has_forked_is_a_gap_even_if_its_seqs_continue() {
     for next in [entry(1, 2, 8), entry(2, 2, 11), entry(2, 3, 11)] {
         let mut sequencer = Sequencer::new(&only(at(1, 10)));
         sequencer.receive(next.clone());
-        assert_eq!(events(&mut sequencer), []);
+        assert_eq!(events(&mut sequencer), [0; 0]);
         sequencer.skip(SLOT);
         assert_eq!(events(&mut sequencer), [0, next.position.seq.0]);
     }

@@ -50,14 +50,6 @@ pub(super) fn client(
                 None => reply.null(),
             }
         }
-        "FORWARD" if argv.get(2).eq_ignore_ascii_case(b"MODE") => {
-            reply.simple(match node.map().state.databases.route(session.database) {
-                database if database.is_sharded() => "sharded",
-                database if database.home().is_some() => "unsharded",
-                database if database.lasting_home().is_some() => "partly sharded",
-                _ => "mixed",
-            });
-        }
         "FORWARD" if argv.get(2).eq_ignore_ascii_case(b"LAYOUT") => {
             let database = node.map().state.databases.route(session.database);
             reply.bulk(&serde_json::to_vec(&database).expect("numbers and texts always encode"));

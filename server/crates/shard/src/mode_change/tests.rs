@@ -10,9 +10,12 @@ use carousel_cluster::config::{
     WantedModes, apply,
 };
 use carousel_cluster::planted::plant;
-use carousel_protocol::prefixes::Rule;
-use carousel_commands::{RuledCursor, parse_cluster_cursor, Dice, DirtyFlag, Now, OnceRequest, scan_cursor_home, scan_cursor_slot, slot_cursor};
+use carousel_commands::{
+    Dice, DirtyFlag, Now, OnceRequest, RuledCursor, parse_cluster_cursor, scan_cursor_home, scan_cursor_slot,
+    slot_cursor,
+};
 use carousel_protocol::command_table::coordination::Batch;
+use carousel_protocol::prefixes::Rule;
 use carousel_protocol::resp::Version;
 use carousel_protocol::{Incarnation, NodeId, ShardId, key_slot};
 
@@ -399,10 +402,14 @@ fn clients_see_the_same_keys_from_each_rule_to_the_next() {
         let wanted = WantedModes { numbers: [0].into(), ..WantedModes::default() };
         for goal in world.node.state.goals_for(&wanted, rule) {
             world.node.agree(&entry(goal.entry(&world.node.state.databases, ChangeOptions::default())));
-            let frontiers = if goal.wanted.is_unsharded { [FRONTIERS[2], 0] } else { [FRONTIERS[1], SlotId::COUNT] };
+            let frontiers =
+                if goal.wanted.is_unsharded { [FRONTIERS[2], 0] } else { [FRONTIERS[1], SlotId::COUNT] };
             frontiers.into_iter().for_each(|frontier| world.move_to(frontier));
         }
-        assert_eq!((world.node.state.databases.rule_of(0), &world.node.state.databases.change), (rule, &None));
+        assert_eq!(
+            (world.node.state.databases.rule_of(0), &world.node.state.databases.change),
+            (rule, &None)
+        );
         world.check();
     }
     assert!(world.scans > 0);
@@ -584,7 +591,9 @@ fn a_session_with_keys_of_another_slot_is_named() {
     let mut node = Node::new();
     assert_ne!(key_slot(b"a"), key_slot(b"b"));
     let session = node.run("CO.OPEN a 1000").lines().nth(1).unwrap().to_owned();
-    let pinned = |node: &Node| Vec::from_iter(Facts::of(&node.shard.tables, &[0].into(), &BTreeMap::new()).pinned_sessions);
+    let pinned = |node: &Node| {
+        Vec::from_iter(Facts::of(&node.shard.tables, &[0].into(), &BTreeMap::new()).pinned_sessions)
+    };
     node.run(&format!("CO.LOCK a {session} 1"));
     assert!(pinned(&node).is_empty());
     node.run(&format!("CO.LOCK b {session} 2"));

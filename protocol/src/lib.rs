@@ -4,7 +4,6 @@
 pub mod admin;
 pub mod balance;
 pub mod command_table;
-mod database;
 #[doc(hidden)]
 pub mod feed;
 pub mod ids;

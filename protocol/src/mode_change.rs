@@ -6,7 +6,7 @@ use std::ops::Range;
 use serde::{Deserialize, Serialize};
 
 use crate::feed::Cut;
-use crate::prefixes::Rule;
+use crate::ids::rule::Rule;
 use crate::{Database, SlotId};
 
 /// Where the keys of a changing database are. See [`Database::with_frontier`].

@@ -197,6 +197,18 @@ def test_the_operator_is_warned_before_sharding_breaks_a_script(tmp_path):
     assert databases(node)[0]["mode"] == "sharded"
 
 
+def test_the_operator_is_warned_of_a_rule_that_parts_the_keys_of_a_script(tmp_path):
+    node = standalone(tmp_path, 1).nodes[0]
+    reads_first = "redis.call('GET', 'cfg:a') return redis.call('DEL', 'cache:' .. redis.call('LPOP', KEYS[1]))"
+    assert ask(node.port, "EVAL", reads_first, 1, "waiting") == 1
+    assert ask(node.port, "EVAL", "redis.call('INCR', KEYS[1]) return redis.call('INCR', 'job:{u}')", 1, "q:{u}") == 1
+    for prefix in ("cache:", "job:", "q:"):
+        assert f"'{prefix}' would fail after" in admin(node, "database", "shard", 0, "--only", prefix, "--dry-run")
+    assert "would fail" not in admin(node, "database", "shard", 0)
+    said = admin(node, "database", "shard", 0, "--except", "q:", "--except", "typo:", "--dry-run")
+    assert "one hash tag" in said and "prefix 'typo:'" in said and "prefix 'q:'" not in said
+
+
 def test_bad_prefixes_are_refused_by_name(tmp_path):
     node = standalone(tmp_path, 1).nodes[0]
     for options, why in [

@@ -55,7 +55,7 @@ def test_a_standalone_cluster_is_upgraded_and_then_sharded_under_load(cluster):
         for node, end, build in steps:
             if node is third:
                 assert f"still uses peer protocol {old_protocol}" in upgrade_note(cluster, first)
-                assert "Sharding by prefix" in harness.try_admin(first, "database", "shard", 0, "--only", "key:").stderr
+                assert "Sharding by prefix" in harness.try_admin(first, "database", "shard", 0, "--only", "load:").stderr
                 assert old_protocol >= 8 or isinstance(move_between_databases(first), Error)
             assert trim(second) == ["0", "9"]
             end()
@@ -65,7 +65,7 @@ def test_a_standalone_cluster_is_upgraded_and_then_sharded_under_load(cluster):
         await_newest_protocol(cluster)
         assert move_between_databases(first) == 1
         ledger.take_errors()
-        cluster.admin("database", "shard", 0, "--only", "key:")
+        cluster.admin("database", "shard", 0, "--only", "load:")
         assert ledger.take_errors() == []
         # The older tool has the older Rust client.
         old_admin(first, "load", "--verify", "--keys", KEYS)

@@ -24,6 +24,7 @@ const SERVER_LAYERS: Layers = &[
             "blocking::several",
             "pubsub::subscriptions",
             "transaction::commands",
+            "transaction::multi",
             "transaction::relayed_exec",
         ],
     ),

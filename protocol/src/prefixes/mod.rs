@@ -1,11 +1,9 @@
 //! Partly sharded databases, in which a rule of key prefixes says which keys are spread over the slots.
 
 mod division;
-mod interned;
-mod rule;
 mod summary;
 
 pub use self::division::{DatabaseRules, Division, Divisions};
-pub use self::interned::Rules;
-pub use self::rule::{PREFIX_BYTES_MAX, PREFIXES_MAX, Rule, RuleError};
 pub use self::summary::{Prefix, PrefixSummary, PrefixUses};
+pub use crate::ids::rule::{PREFIX_BYTES_MAX, PREFIXES_MAX, Rule, RuleError};
+pub use crate::ids::rules::Rules;

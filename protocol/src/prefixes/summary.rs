@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-/// One database that has a home, and keys or requests.
+/// One database that has keys or requests.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct PrefixSummary {
@@ -46,6 +46,8 @@ pub struct PrefixUses {
     pub scripts: BTreeSet<String>,
     /// One of those would fail after it has written, because it has used an undeclared key then.
     pub fails_after_write: bool,
+    /// A script would fail in that way if a rule parted it from one of these prefixes.
+    pub fails_apart_from: BTreeSet<String>,
     /// One has used a command on all keys, which it could no longer.
     pub uses_all_keys: bool,
     /// The most that one run would copy between nodes.
@@ -63,6 +65,7 @@ impl PrefixUses {
     pub fn merge(&mut self, other: &Self) {
         self.scripts.extend(other.scripts.iter().cloned());
         self.fails_after_write |= other.fails_after_write;
+        self.fails_apart_from.extend(other.fails_apart_from.iter().cloned());
         self.uses_all_keys |= other.uses_all_keys;
         self.copied_bytes = self.copied_bytes.max(other.copied_bytes);
         self.commands.extend(other.commands.clone());

@@ -1,5 +1,7 @@
 //! What a rule would do to the requests that a primary has seen, and a rule that avoids it.
 
+use std::collections::BTreeSet;
+
 use carousel_protocol::prefixes::{PREFIXES_MAX, Prefix, PrefixSummary, Rule};
 use serde::Serialize;
 
@@ -12,6 +14,9 @@ const COPIED_BYTES_MAX: u64 = 64 << 20;
 const SPREAD_PART_MIN: u64 = 20;
 /// A warning names so many prefixes.
 const NAMED_MAX: usize = 8;
+
+/// Nothing watches the requests of a sharded database.
+const UNWATCHED_TAGS: &str = "a rule parts keys with one hash tag if it spreads only some of them. A script then fails if it uses such a key after a write, and has not declared it";
 
 /// The advice for one database.
 #[derive(Debug, Serialize)]
@@ -55,8 +60,12 @@ impl Harm {
         let those = |holds: &dyn Fn(&Prefix) -> bool| names(spread.iter().copied().filter(|one| holds(one)));
         let copied_bytes = spread.iter().map(|one| one.uses.copied_bytes).max().unwrap_or(0);
         let copied = human::bytes(copied_bytes);
+        let has_one_at_home =
+            |prefixes: &BTreeSet<String>| prefixes.iter().any(|other| !goal.spreads_all(other.as_bytes()));
+        let fails_after_write =
+            |one: &Prefix| one.uses.fails_after_write || has_one_at_home(&one.uses.fails_apart_from);
         let of_scripts = [
-            those(&|one| one.uses.fails_after_write)
+            those(&fails_after_write)
                 .map(|names| format!("scripts on {names} would fail after they have written, because they use undeclared keys")),
             those(&|one| one.uses.uses_all_keys)
                 .map(|names| format!("scripts on {names} would fail, because they call KEYS or another command on all keys")),
@@ -68,13 +77,11 @@ impl Harm {
         let mut commands: Vec<_> = spread.iter().flat_map(|one| whole_commands(one)).collect();
         commands.sort_unstable();
         commands.dedup();
-        let is_parted =
-            |one: &Prefix| one.uses.shares_tag_with.iter().any(|other| !goal.spreads_all(other.as_bytes()));
         let others = [
             those(&|one| whole_commands(one).next().is_some()).map(|names| {
                 format!("{} on {names} would slow down, as transactions across nodes", commands.join(", "))
             }),
-            those(&is_parted).map(|names| {
+            those(&|one| has_one_at_home(&one.uses.shares_tag_with)).map(|names| {
                 format!(
                     "keys of {names} would be parted from keys with the same hash tag that they are used with"
                 )
@@ -84,6 +91,7 @@ impl Harm {
                     "locks and tracked keys on {names} would be refused, because they must stay in the home"
                 )
             }),
+            (*present == Rule::ALL).then(|| UNWATCHED_TAGS.into()),
         ];
         Self {
             of_scripts: of_scripts.into_iter().flatten().collect(),
@@ -187,6 +195,9 @@ mod tests {
         let tagged: Row = ("cart:", 500, |uses| _ = uses.shares_tag_with.insert("user:".into()));
         assert!(warnings(&[tagged], only("cart:")).contains("same hash tag"));
         assert_eq!(warnings(&[tagged], Rule::ALL), "");
+        let late: Row = ("cart:", 500, |uses| _ = uses.fails_apart_from.insert("user:".into()));
+        assert!(warnings(&[late], only("cart:")).contains("fail after they have written"));
+        assert_eq!(warnings(&[late], Rule::ALL), "");
         assert!(
             warnings(&[CACHE, ("", 0, |uses| uses.uses_all_keys = true)], only("cache:")).contains("KEYS")
         );

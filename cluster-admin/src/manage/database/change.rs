@@ -158,7 +158,11 @@ pub async fn with_progress<T>(target: &Target, format: Format, request: impl Fut
                 (None, None) => String::new(),
             };
             let (done, total) = (human::bytes(change.bytes_done), human::bytes(change.bytes_total));
-            bar.show(Some(change.percent() as f64 / 100.0), || format!("{done} of {total} moved{outlook}"));
+            if change.bytes_total > 0 || change.obstacle.is_some() {
+                bar.show(Some(change.percent() as f64 / 100.0), || {
+                    format!("{done} of {total} moved{outlook}")
+                });
+            }
         }
     };
     tokio::select! {

@@ -19,7 +19,7 @@ const LINE_PREFIXES: usize = 5;
 /// A table has so many of the largest prefixes, and as many of the others that are used with other keys.
 const TABLE_PREFIXES: usize = 10;
 
-/// The summaries of the databases in use that have a home. `wanted` are prefixes to look for.
+/// The summaries of the databases in use that have a home. `wanted` are prefixes to look for, also in the others.
 ///
 /// # Errors
 /// Among others, the user may not read all keys, or some node is not upgraded.
@@ -54,7 +54,7 @@ pub struct AllAdvice {
 }
 
 impl AllAdvice {
-    /// For giving the `chosen` databases a rule, as far as that spreads more keys.
+    /// For giving the `chosen` databases a rule, as far as that spreads more keys or parts those of a sharded database.
     pub async fn ask(
         target: &Target,
         all: &Databases,
@@ -62,17 +62,18 @@ impl AllAdvice {
         goal: &Rule,
     ) -> Result<Self> {
         let present = |number| all.databases.iter().find(|one| one.number == number).map(rule_of);
-        let spreads_more =
-            |number| chosen(number) && present(number).is_some_and(|rule| !goal.is_within(&rule));
+        let may_harm =
+            |rule: Rule| !goal.is_within(&rule) || rule == Rule::ALL && !goal.prefixes().is_empty();
+        let needs_advice = |number| chosen(number) && present(number).is_some_and(may_harm);
         if !all.takes_prefixes
             || all.mode_change.is_some()
-            || !all.databases.iter().any(|one| spreads_more(one.number))
+            || !all.databases.iter().any(|one| needs_advice(one.number))
         {
             return Ok(Self::default());
         }
         let mut advice = Vec::new();
         for summary in
-            summaries(target, goal.prefixes()).await?.into_iter().filter(|one| spreads_more(one.number))
+            summaries(target, goal.prefixes()).await?.into_iter().filter(|one| needs_advice(one.number))
         {
             advice.extend(present(summary.number).map(|present| Advice::new(summary, &present, goal)));
         }
@@ -124,7 +125,7 @@ impl AllAdvice {
 fn coverage(summary: &PrefixSummary) -> String {
     let Some(watched_s) = summary.watched_s else {
         return format!(
-            "the primary of database {} has not answered, so its requests are unknown",
+            "the requests of database {} are unknown, because it is sharded or its primary has not answered",
             summary.number
         );
     };

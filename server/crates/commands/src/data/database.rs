@@ -8,10 +8,10 @@ use carousel_store::{EntryRef, ScanPosition};
 
 use super::coordination::{Spared, reset_for_flush, reset_for_swap};
 use super::exec::{Exec, Outcome, database_number, integer};
-use super::home::start_of_pattern;
 use crate::error::CommandError;
 use crate::glob::{Case, glob_match};
 use crate::keyspace::dice::draw;
+use crate::keyspace::prefixes::start_of_pattern;
 use crate::keyspace::tables::{Tables, is_due};
 use crate::subcommand::subcommand;
 

@@ -7,6 +7,7 @@ use carousel_protocol::{Database, SlotId, key_slot};
 
 use super::coordination::batch_keys;
 use super::sort::looks_up_keys;
+use crate::keyspace::prefixes::{names_session, start_of_listed_keys};
 
 /// The database's home, if a command can use no key outside it, also after the running change. Its arity has been checked.
 #[inline]
@@ -35,33 +36,9 @@ fn uses_no_spread_key(spec: &CommandSpec, argv: Argv<'_>, rule: &Rule) -> bool {
     }
 }
 
-/// What all keys begin with that a command on all keys can return. Only `KEYS` and `SCAN` may say.
-pub fn start_of_listed_keys<'a>(spec: &CommandSpec, argv: Argv<'a>) -> &'a [u8] {
-    let pattern = match spec.id {
-        CommandId::Keys => Some(argv.get(1)),
-        CommandId::Scan => {
-            let options = (2..argv.len() - 1).step_by(2);
-            options.rev().find(|at| argv.get(*at).eq_ignore_ascii_case(b"MATCH")).map(|at| argv.get(at + 1))
-        }
-        _ => None,
-    };
-    start_of_pattern(pattern.unwrap_or_default())
-}
-
-/// What all keys begin with that match a glob pattern.
-pub(super) fn start_of_pattern(pattern: &[u8]) -> &[u8] {
-    pattern.split(|byte| b"*?[\\".contains(byte)).next().unwrap_or_default()
-}
-
 /// What the keys begin with that the patterns of a `SORT` name.
 fn pattern_starts(argv: Argv<'_>) -> impl Iterator<Item = &[u8]> {
     argv.iter().skip(2).filter_map(|arg| Some(&arg[..arg.iter().position(|byte| *byte == b'*')?]))
-}
-
-/// Whether a command's key only says in which slot its session is.
-#[inline]
-pub(crate) fn names_session(spec: &CommandSpec) -> bool {
-    matches!(spec.id, CommandId::CoOpen | CommandId::CoPing | CommandId::CoClose | CommandId::CoExec)
 }
 
 /// The slots of a command's keys, in their order.

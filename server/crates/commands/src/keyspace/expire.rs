@@ -278,18 +278,9 @@ impl Visit<'_> {
                 self.cursor.go_to_slot(index);
             }
             let slot = step.tables.local_slots().slot_at(index).expect("one of the shard's");
-            if step.tables.has_held_keys(slot) && step.tables.modes.route(self.database).home() == Some(slot)
-            {
-                // The database has no other slot. If its walk began again after each transaction, it might never end.
-                self.skipped += 1;
-                return true;
-            }
             if !(step.owned)(slot) {
                 self.skipped += 1;
-            } else if step.tables.has_held_keys(slot)
-                || step.tables.is_standby(slot)
-                || step.tables.modes.has_only_strays(slot, self.database)
-            {
+            } else if step.tables.is_standby(slot) || step.tables.modes.has_only_strays(slot, self.database) {
                 (self.skipped, self.cursor.first_due_ms) = (self.skipped + 1, 0);
             } else if let Some(position) = self.walk(step, slot) {
                 self.cursor.position = position;
@@ -337,7 +328,10 @@ impl Visit<'_> {
                 entry.expiring_hash().map(|hash| if hash.has_due(horizon_ms) { 0 } else { horizon_ms });
             let due_ms = entry.expire_at_ms().unwrap_or(u64::MAX).min(fields_ms.unwrap_or(u64::MAX));
             self.cursor.first_due_ms = self.cursor.first_due_ms.min(due_ms);
-            if (is_gone || has_due_fields) && !step.tables.modes.is_stray(slot, self.database, entry.key()) {
+            if (is_gone || has_due_fields)
+                && !step.tables.modes.is_stray(slot, self.database, entry.key())
+                && !step.tables.is_held(slot, entry.key())
+            {
                 step.name_bytes_left = step.name_bytes_left.saturating_sub(entry.key().len());
                 if is_gone { &mut due.keys } else { &mut due.hashes }.push(entry.key().to_vec());
             }

@@ -48,11 +48,17 @@ pub(super) fn keep_watching(core: &mut Shard, state: &ClusterState, elapsed_ms: 
     core.tables.prefixes.tick(&led, elapsed_ms);
 }
 
-/// What this node has found. `wanted` are prefixes to look for.
+/// What this node has found. `wanted` are prefixes to look for, also in sharded databases.
 pub(crate) async fn findings_here(view: &NodeView, shards: &[ShardSender], wanted: &[String]) -> AllFindings {
     let mut all = AllFindings::new();
+    let map = view.map();
+    let mut databases = BTreeSet::from_iter(map.state.databases.not_sharded());
+    for shard in shards.iter().filter(|_| !wanted.is_empty()) {
+        let in_use = tokio::time::timeout(TIMEOUT, shard.ask(databases_in_use)).await.into_iter().flatten();
+        databases.extend(in_use.flatten().map(|database| map.state.databases.route(database)));
+    }
     // One at a time, because each takes its shard for a millisecond.
-    for database in view.map().state.databases.not_sharded() {
+    for database in databases {
         let of_shard = |shard: &ShardSender| {
             let wanted = wanted.to_vec();
             tokio::time::timeout(TIMEOUT, shard.ask(move |core| findings_of(core, database, &wanted)))
@@ -65,17 +71,24 @@ pub(crate) async fn findings_here(view: &NodeView, shards: &[ShardSender], wante
     all
 }
 
+fn databases_in_use(core: &mut Shard) -> BTreeSet<Database> {
+    let tables = core.tables.slots().flat_map(|slot| core.tables.tables_of(slot));
+    tables.map(|(database, _)| database).collect()
+}
+
 fn findings_of(core: &mut Shard, database: Database, wanted: &[String]) -> Option<Findings> {
-    let (home, ..) = database.layout()?;
     let mut led: Vec<_> = database.home().map_or_else(|| core.tables.slots().collect(), |home| vec![home]);
     led.retain(|slot| core.tables.local_slots().has(*slot) && is_led(core, *slot));
-    let watched = led.contains(&home).then(|| core.tables.prefixes.of(database.get()));
+    let watched = database
+        .layout()
+        .filter(|(home, ..)| led.contains(home))
+        .map(|_| core.tables.prefixes.of(database.get()));
     (!led.is_empty())
         .then(|| Findings { sample: PrefixSample::take(&mut core.tables, database, &led, wanted), watched })
 }
 
 impl Control {
-    /// The summaries of the databases that have a home and are in use.
+    /// The summaries of the databases in use. Those without a home are left out unless some prefix is `wanted`.
     pub(crate) async fn prefixes(&self, wanted: Vec<String>) -> Result<Vec<PrefixSummary>> {
         let map = self.view.map();
         map.state.require(Feature::Prefixes)?;

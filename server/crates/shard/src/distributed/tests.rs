@@ -129,13 +129,15 @@ fn reads_and_writes_wait_for_a_held_key_and_other_keys_of_its_slot_are_served() 
 #[test]
 fn a_held_key_expires_only_after_its_transaction() {
     let mut shard = lone_shard();
-    ["SET {a}money 5 PX 10", "SET {c}free 5 PX 10"].iter().for_each(|line| _ = run(&mut shard, line));
+    ["SET {a}money 5 PX 10", "SET {a}free 5 PX 10", "SET {c}free 5 PX 10"]
+        .iter()
+        .for_each(|line| _ = run(&mut shard, line));
     let transfer = Undecided::new(&mut shard);
     let expire = |shard: &mut Shard, from_ms: u64| {
         (0..100).for_each(|ms| _ = shard.expire(later(from_ms + ms), 1_000))
     };
     expire(&mut shard, 5_000);
-    assert!(has(&shard, "{a}money") && !has(&shard, "{c}free"));
+    assert!(has(&shard, "{a}money") && !has(&shard, "{a}free") && !has(&shard, "{c}free"));
     transfer.commit(&mut shard);
     assert_eq!(run(&mut shard, "GET {a}money"), "$1|6|");
     expire(&mut shard, 10_000);

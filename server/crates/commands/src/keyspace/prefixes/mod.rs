@@ -3,6 +3,9 @@
 mod sizes;
 mod watch;
 
+use carousel_protocol::command_table::{CommandId, CommandSpec};
+use carousel_protocol::resp::Argv;
+
 pub use self::sizes::{PrefixSample, PrefixSize};
 pub use self::watch::{PrefixWatch, ScriptRun, Watched};
 
@@ -35,6 +38,30 @@ pub fn prefix_of(key: &[u8]) -> &str {
 /// The first part of what [`prefix_of`] returns.
 pub fn first_part_of(prefix: &str) -> &str {
     prefix.get(..part_len(prefix.as_bytes()).0).unwrap_or(prefix)
+}
+
+/// What all keys begin with that a command on all keys can return. Only `KEYS` and `SCAN` may say.
+pub(crate) fn start_of_listed_keys<'a>(spec: &CommandSpec, argv: Argv<'a>) -> &'a [u8] {
+    let pattern = match spec.id {
+        CommandId::Keys => Some(argv.get(1)),
+        CommandId::Scan => {
+            let options = (2..argv.len() - 1).step_by(2);
+            options.rev().find(|at| argv.get(*at).eq_ignore_ascii_case(b"MATCH")).map(|at| argv.get(at + 1))
+        }
+        _ => None,
+    };
+    start_of_pattern(pattern.unwrap_or_default())
+}
+
+/// What all keys begin with that match a glob pattern.
+pub(crate) fn start_of_pattern(pattern: &[u8]) -> &[u8] {
+    pattern.split(|byte| b"*?[\\".contains(byte)).next().unwrap_or_default()
+}
+
+/// Whether a command's key only says in which slot its session is.
+#[inline]
+pub(crate) fn names_session(spec: &CommandSpec) -> bool {
+    matches!(spec.id, CommandId::CoOpen | CommandId::CoPing | CommandId::CoClose | CommandId::CoExec)
 }
 
 #[cfg(test)]

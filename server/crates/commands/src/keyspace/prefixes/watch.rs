@@ -10,8 +10,7 @@ use carousel_protocol::resp::Argv;
 use carousel_protocol::{Database, SlotId, key_slot};
 use serde::{Deserialize, Serialize};
 
-use super::{first_part_of, prefix_of};
-use crate::data::home::{names_session, start_of_listed_keys};
+use super::{first_part_of, names_session, prefix_of, start_of_listed_keys};
 use crate::{Tables, is_flush};
 
 /// How many requests of one kind are looked at between two ticks.
@@ -51,6 +50,8 @@ pub struct ScriptRun {
     slot: Option<SlotId>,
     has_written: bool,
     fails_after_write: bool,
+    /// The prefixes that it has not declared, and has first used after a write.
+    late: BTreeSet<String>,
     /// What the keys of its commands on all keys begin with.
     listed: BTreeSet<String>,
 }
@@ -60,7 +61,8 @@ impl ScriptRun {
     pub fn new<'a>(name: String, declared: impl Iterator<Item = &'a [u8]>) -> Self {
         let keys: BTreeSet<_> = declared.take(KEYS_MAX).map(Vec::from).collect();
         let slot = only_slot(keys.iter().map(Vec::as_slice));
-        Self { name, keys, slot, has_written: false, fails_after_write: false, listed: BTreeSet::new() }
+        let (late, listed) = Default::default();
+        Self { name, keys, slot, has_written: false, fails_after_write: false, late, listed }
     }
 
     /// Notes its next command.
@@ -77,6 +79,10 @@ impl ScriptRun {
             // Only the first key of another slot decides: after it, the script runs on copies.
             self.slot.take_if(|slot| *slot != key_slot(key));
             if self.keys.len() < KEYS_MAX && !self.keys.contains(key) {
+                let prefix = prefix_of(key);
+                if self.has_written && self.keys.iter().all(|known| prefix_of(known) != prefix) {
+                    self.late.insert(prefix.into());
+                }
                 self.keys.insert(key.into());
             }
         }
@@ -87,6 +93,11 @@ impl ScriptRun {
 fn only_slot<'a>(keys: impl Iterator<Item = &'a [u8]>) -> Option<SlotId> {
     let mut slots = keys.map(key_slot);
     slots.next().filter(|first| slots.all(|slot| slot == *first))
+}
+
+fn add_names<'a>(names: &mut BTreeSet<String>, more: impl IntoIterator<Item = &'a &'a str>) {
+    let room = NAMES_MAX.saturating_sub(names.len());
+    names.extend(more.into_iter().take(room).map(|name| (*name).into()));
 }
 
 impl Default for PrefixWatch {
@@ -154,8 +165,7 @@ impl PrefixWatch {
     fn note_common_tag(&mut self, database: Database, prefixes: &BTreeSet<&str>) {
         if prefixes.len() > 1 {
             self.change(database, prefixes.iter().copied(), |uses| {
-                let room = NAMES_MAX.saturating_sub(uses.shares_tag_with.len());
-                uses.shares_tag_with.extend(prefixes.iter().take(room).map(|prefix| (*prefix).into()));
+                add_names(&mut uses.shares_tag_with, prefixes)
             });
         }
     }
@@ -194,6 +204,12 @@ impl Tables {
             add_name(uses);
             uses.uses_all_keys = true;
         });
+        let (late, early): (Vec<_>, Vec<_>) = prefixes.iter().partition(|prefix| run.late.contains(**prefix));
+        for (these, others) in [(&late, &early), (&early, &late)].into_iter().filter(|_| !late.is_empty()) {
+            self.prefixes.change(database, these.iter().copied(), |uses| {
+                add_names(&mut uses.fails_apart_from, others)
+            });
+        }
         match run.slot {
             Some(_) => self.prefixes.note_common_tag(database, &prefixes),
             None => self.prefixes.change(database, prefixes, |uses| {

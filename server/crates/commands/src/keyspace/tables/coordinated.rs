@@ -1,6 +1,7 @@
 //! What the tables look up in a slot's coordination state: held keys and tracked keys.
 
 use carousel_protocol::{Database, SlotId};
+use carousel_store::{HashRef, View as _};
 
 use super::{KeyAt, Tables, is_due};
 use crate::keyspace::coordination::standby_items::{MARK, STAGED};
@@ -14,10 +15,18 @@ impl Tables {
         self.others.has_reserved()
     }
 
-    /// Whether a transaction across nodes holds a key of the slot. Expiry and eviction pass over such a slot.
+    /// Whether a transaction across nodes holds a key of the slot. Eviction passes over such a slot.
     #[inline]
     pub fn has_held_keys(&self, slot: SlotId) -> bool {
         self.has_item(slot, HOLDS)
+    }
+
+    /// Whether a transaction across nodes holds this key, in any database. It does not expire until the transaction ends.
+    pub(in crate::keyspace) fn is_held(&self, slot: SlotId, key: &[u8]) -> bool {
+        let holds = self.table(slot, Database::RESERVED).get(self.hasher.hash(HOLDS), HOLDS);
+        holds
+            .and_then(|holds| HashRef::of(holds.value()))
+            .is_some_and(|holds| holds.get(self.hasher(), key).is_some())
     }
 
     /// Whether the slot follows another cluster. Only that cluster's records remove its keys.

@@ -5,8 +5,9 @@ use std::fmt;
 use serde::de::{Error, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::prefixes::{Rule, Rules};
-use crate::{SlotId, key_slot};
+use super::rule::Rule;
+use super::rules::Rules;
+use super::{SlotId, key_slot};
 
 /// Says that the next 15 bits are the index of [`Rules`].
 const HAS_RULES: u64 = 1 << 31;

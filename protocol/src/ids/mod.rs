@@ -1,12 +1,16 @@
 //! Newtypes for everything that is counted or named, checked at birth.
 
+mod database;
+pub(crate) mod rule;
+pub(crate) mod rules;
+
 use std::fmt;
 use std::str::FromStr;
 
 use memchr::memchr;
 use serde::{Deserialize, Serialize};
 
-pub use crate::database::Database;
+pub use self::database::Database;
 use crate::key_crc::crc16_of;
 
 /// A hash slot, 0..16384: `crc16-XMODEM(hash tag or whole key) mod 16384`, as in Redis Cluster.

@@ -8,7 +8,7 @@ use std::sync::{Mutex, OnceLock, PoisonError};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::Rule;
+use super::rule::Rule;
 
 const CHUNK_LEN: usize = 256;
 /// A `Database` has 15 bits for the index.

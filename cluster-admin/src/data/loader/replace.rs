@@ -79,7 +79,7 @@ impl Destination {
     /// # Errors
     /// A database is changing its mode, and a node of version 0.4.0 would refuse its keys.
     pub async fn check_takes_keys(&self) -> Result<()> {
-        if self.modes().await?.mode_change.is_some() && !self.knows_forwarding(b"MODE").await {
+        if self.modes().await?.mode_change.is_some() && !self.knows_forwarding(b"LAYOUT").await {
             bail!(
                 "a database of the target is changing its mode, and nodes of version 0.4.0 cannot be loaded meanwhile. Nothing was \
                  changed. Wait for the end, or run `cluster-admin database cancel`"

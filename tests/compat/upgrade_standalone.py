@@ -55,7 +55,9 @@ def test_a_standalone_cluster_is_upgraded_and_then_sharded_under_load(cluster):
         for node, end, build in steps:
             if node is third:
                 assert f"still uses peer protocol {old_protocol}" in upgrade_note(cluster, first)
-                assert "Sharding by prefix" in harness.try_admin(first, "database", "shard", 0, "--only", "load:").stderr
+                refused = harness.try_admin(first, "database", "shard", 0, "--only", "load:")
+                assert "Sharding by prefix" in refused.stderr
+                assert "Listing and revoking locks" in harness.try_admin(first, "locks").stderr
                 assert old_protocol >= 8 or isinstance(move_between_databases(first), Error)
             assert trim(second) == ["0", "9"]
             end()

@@ -23,6 +23,7 @@ const SERVER_LAYERS: Layers = &[
             "blocking::client",
             "blocking::several",
             "pubsub::subscriptions",
+            "relay::client",
             "transaction::commands",
             "transaction::multi",
             "transaction::relayed_exec",

@@ -235,6 +235,9 @@ Exits with 3 when slots or nodes are down. With --wait, exits with 1 if the move
     /// Show the busiest and largest keys and slots of the cluster, live
     Top(crate::manage::top::TopArgs),
 
+    /// List the locks with their holders and waiters, or take one from a stuck holder
+    Locks(crate::manage::locks::LocksArgs),
+
     /// Draw the ring of slots, with each node's arcs and share
     #[command(after_help = "\
 Examples:

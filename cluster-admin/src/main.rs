@@ -124,6 +124,7 @@ async fn run(cli: Cli) -> anyhow::Result<Verdict> {
         Command::Quorum(args) => manage::quorum::run(&target, &args).await,
         Command::Failover(args) => manage::failover::run(&target, &args).await,
         Command::Status(args) => manage::status::run(&target, &args).await,
+        Command::Locks(args) => manage::locks::run(&target, &args).await,
         Command::Top(args) => manage::top::run(&target, &args).await,
         Command::Check(args) => manage::check::run(&target, &args).await,
         Command::Doctor(args) => manage::doctor::run(&target, &args).await,

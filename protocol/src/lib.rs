@@ -8,6 +8,7 @@ pub mod command_table;
 pub mod feed;
 pub mod ids;
 mod key_crc;
+pub mod locks;
 pub mod mode_change;
 pub mod prefixes;
 pub mod resp;

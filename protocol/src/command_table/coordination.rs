@@ -22,7 +22,7 @@ pub(super) const ROWS: &[CommandSpec] = &[
     command(CommandId::CoPing, "CO.PING", AtLeast(3), Keys::FIRST, Place::Key, WRITE)
         .access(&[Look])
         .docs("0.1.0", "Keeps a session alive, and optionally acknowledges request numbers."),
-    command(CommandId::CoClose, "CO.CLOSE", Exactly(3), Keys::FIRST, Place::Key, WRITE)
+    command(CommandId::CoClose, "CO.CLOSE", AtLeast(3), Keys::FIRST, Place::Key, WRITE)
         .access(&[Update])
         .docs("0.1.0", "Ends a session, and removes its ephemeral keys and lock entries."),
     command(CommandId::CoPut, "CO.PUT", AtLeast(2), Keys::FIRST, Place::Key, GROWING)

@@ -287,6 +287,8 @@ const CAROUSEL: &[SubcommandSpec] = &[
         "0.5.0",
         "Returns the sizes of the key prefixes of unsharded databases, and how they are used together.",
     ),
+    subcommand("LOCKS", AtLeast(2), Place::Control, ADMIN)
+        .docs("0.5.0", "Returns a page of the cluster's locks, with their holders and waiters."),
     subcommand("SETTINGS", AtLeast(2), Place::Control, ADMIN)
         .docs("0.1.0", "Changes or returns the settings that the cluster stores for all nodes."),
     subcommand("FEED", AtLeast(2), Place::Control, ADMIN)

@@ -120,7 +120,10 @@ impl Connection {
         if let Plan::Reject(rejection) = plan {
             return self.reject(rejection, spec, argv);
         }
-        if matches!(spec.id, CommandId::CoOpen | CommandId::FlushAll | CommandId::FlushDb) {
+        if matches!(
+            spec.id,
+            CommandId::CoOpen | CommandId::CoClose | CommandId::FlushAll | CommandId::FlushDb
+        ) {
             self.handle.enter_own().core.config.admit_session_options(spec.id, argv)?;
         }
         if self.session.is_resp2_subscriber()

@@ -225,6 +225,9 @@ impl Connection {
 
     /// The control thread's answer. A stopping node closes the connection without a reply, as Redis does for `SHUTDOWN`.
     async fn ask_control(&mut self, mut request: ControlRequest) -> Result<Vec<u8>, Stopped> {
+        if let ControlRequest::Locks(listing) = &mut request {
+            listing.user = self.session.login.user;
+        }
         let is_encoded = request.encode_answer_in(self.session.version);
         let (is_status, is_count) = (request.answers_status(), request.answers_count());
         let answer = self.handle.ask_control(request).await.ok_or(Stopped)?;

@@ -191,6 +191,8 @@ impl ShardHandle {
         self.metrics.turn_ns.set(took.as_nanos() as u64);
         self.metrics.blocking_keys.set(core.blocked.blocking_keys() as u64);
         self.metrics.sessions.set(core.stats().session_count() as u64);
+        self.metrics.held_locks.set(core.stats().lock_counts().held);
+        self.metrics.lock_waiters.set(core.stats().lock_counts().waiters);
         self.metrics.has_lease.set(core.config.has_lease(self.now()).into());
         self.metrics.longest_turn.note(turns::take_longest().as_nanos() as u64);
         self.metrics.busiest_turn.note(turns::take_busiest().as_nanos() as u64);

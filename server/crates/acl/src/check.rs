@@ -69,6 +69,13 @@ impl User {
         })
     }
 
+    /// Whether some selector grants reading this key, whatever its commands.
+    pub fn may_read(&self, database: Database, key: &[u8]) -> bool {
+        self.selectors.iter().any(|selector| {
+            selector.databases.contains(database) && (selector.all_keys || selector.has_key(key, READ))
+        })
+    }
+
     /// Whether the user may keep a subscription.
     pub fn has_channel(&self, name: &[u8], is_pattern: bool) -> bool {
         self.selectors.iter().any(|selector| selector.has_channel(name, is_pattern))

@@ -56,6 +56,13 @@ impl Databases {
         }
     }
 
+    pub(super) fn contains(&self, database: Database) -> bool {
+        match self {
+            Self::All => true,
+            Self::Only(numbers) => numbers.binary_search(&i32::from(database.get())).is_ok(),
+        }
+    }
+
     /// Checks every database that a command would use, for a client in the database `selected`.
     pub(super) fn check<'a>(
         &self,
@@ -63,8 +70,10 @@ impl Databases {
         argv: Argv<'a>,
         selected: Database,
     ) -> Result<(), Denial<'a>> {
-        let Self::Only(numbers) = self else { return Ok(()) };
-        let lacks = |database: Database| numbers.binary_search(&i32::from(database.get())).is_err();
+        if *self == Self::All {
+            return Ok(());
+        }
+        let lacks = |database: Database| !self.contains(database);
         // The handlers use the same parser, so they refuse what it cannot read.
         let is_denied = |word: &&[u8]| database_of(word, Database::COUNT_MAX).is_ok_and(lacks);
         if let Some(word) = named_databases(spec.id, argv).find(is_denied) {

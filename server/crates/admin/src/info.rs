@@ -240,6 +240,8 @@ fn clients(text: &mut Text, facts: &Facts<'_>) {
     text.line("total_blocking_keys", facts.totals.blocking_keys);
     text.constants(&[("total_blocking_keys_on_nokey", "0")]);
     text.line("carousel_sessions", facts.totals.sessions);
+    text.line("carousel_held_locks", facts.totals.held_locks);
+    text.line("carousel_lock_waiters", facts.totals.lock_waiters);
 }
 
 fn memory(text: &mut Text, facts: &Facts<'_>) {

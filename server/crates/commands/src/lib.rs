@@ -24,16 +24,17 @@ pub use data::coordination::any_slot::{
     BatchEnd, OnceRequest, batch_reply_in, check_batch_across_slots, check_uses_only_its_key, spans_slots,
 };
 pub use data::coordination::backup::{
-    KeyRole, REVISION_FLOOR_MAX, backup_subject, key_role, raise_revision, revision_of, role_subject,
+    KeyRole, REVISION_FLOOR_MAX, backup_subject, key_role, raise_revision, revision_of,
 };
 pub use data::coordination::relocation::{
     copy_version, drop_version, is_stray_session, obstacle_of_session, obstacles_to_rules, owner_of_item,
     prepare_for_items, push_item_effect,
 };
 pub use data::coordination::{
-    CoordinationWait, Forgotten, HistoryExtent, batch_keys, condition_holds, drop_oldest_events, end_session,
-    forget_planted, history_extent, loss_epoch_of, reply_still_waiting, reset_after_loss, sessions_of,
-    store_time_left, time_left_ms, version_tracked_writes, writes_lock,
+    CoordinationWait, Forgotten, HistoryExtent, LockCounts, LockStep, batch_keys, condition_holds,
+    drop_oldest_events, end_session, forget_planted, history_extent, list_locks, loss_epoch_of,
+    reply_still_waiting, reset_after_loss, sessions_of, store_time_left, time_left_ms,
+    version_tracked_writes, writes_lock,
 };
 pub use data::database::is_flush;
 pub use data::dump::{DumpPosition, PAYLOAD_BYTES_MAX, dump_piece};
@@ -61,6 +62,7 @@ pub use event_classes::EventClasses;
 pub use events::{KeyEvent, execute_with_events, take_removal_events};
 pub use glob::{Case, glob_match};
 pub use keyspace::access::{SaidUse, Tracking};
+pub use keyspace::coordination::role_subject;
 pub use keyspace::coordination::{
     CoordinationWork, SessionId, TimerChange, standby_items, transaction_items,
 };

@@ -57,6 +57,7 @@ impl Control {
                 json(Box::pin(self.databases(wanted, &rule, may_evict, dry_run)).await?)
             }
             ControlRequest::Prefixes(wanted) => json(Box::pin(self.prefixes(wanted)).await?),
+            ControlRequest::Locks(request) => json(Box::pin(self.locks(request)).await?),
             ControlRequest::ModeChange => {
                 json(self.cluster()?.databases.change.as_ref().map(ModeChange::status))
             }

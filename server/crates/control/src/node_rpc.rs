@@ -98,6 +98,13 @@ pub enum NodeRequest {
     OutOfMemory,
     /// Report the prefixes of your keys, and whether any has one of these.
     Prefixes(Vec<String>),
+    /// List the locks of your primary slots.
+    Locks {
+        /// Where to start.
+        cursor: u64,
+        /// How many locks are enough.
+        count: usize,
+    },
 }
 
 /// The answer.
@@ -153,6 +160,8 @@ pub enum NodeReply {
     OutOfMemory(bool),
     /// To [`NodeRequest::Prefixes`].
     Prefixes(crate::report::prefixes::AllFindings),
+    /// To [`NodeRequest::Locks`]; `None` if a shard did not answer.
+    Locks(Option<crate::report::locks::Listing>),
 }
 
 /// The sum of [`carousel_shard::view::Stats::slots_safe_without`] over a node's shards.
@@ -239,6 +248,9 @@ pub(super) fn node_handler(
                 }
                 Ok(NodeRequest::Prefixes(wanted)) => {
                     NodeReply::Prefixes(crate::report::prefixes::findings_here(view, shards, &wanted).await)
+                }
+                Ok(NodeRequest::Locks { cursor, count }) => {
+                    NodeReply::Locks(crate::report::locks::listing_here(shards, cursor, count).await)
                 }
                 Ok(NodeRequest::LastLogEnds) => NodeReply::LastLogEnds(witness.last_of(from)),
                 Ok(NodeRequest::SealWithGap(epoch, slots)) => {

@@ -31,6 +31,8 @@ pub(super) const FOR_CONSOLE: Commands = &[&["INFO"], &["CAROUSEL", "STATUS"], &
 /// It shows the names of keys.
 pub(super) const FOR_TOP: Commands = &[&["CAROUSEL", "TOP"]];
 pub(super) const FOR_PREFIXES: Commands = &[&["CAROUSEL", "PREFIXES"]];
+/// All users get the same list, so they need the permission to see every key's name.
+pub(super) const FOR_LOCKS: Commands = &[&["CAROUSEL", "LOCKS"], &["CAROUSEL", "TOP"]];
 
 /// Why a request is refused.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -15,6 +15,7 @@ const FILES: &[(&str, &str, &str)] = &[
     ("/databases.js", SCRIPT, include_str!("console/databases.js")),
     ("/dom.js", SCRIPT, include_str!("console/dom.js")),
     ("/format.js", SCRIPT, include_str!("console/format.js")),
+    ("/locks.js", SCRIPT, include_str!("console/locks.js")),
     ("/main.js", SCRIPT, include_str!("console/main.js")),
     ("/model.js", SCRIPT, include_str!("console/model.js")),
     ("/panels.js", SCRIPT, include_str!("console/panels.js")),

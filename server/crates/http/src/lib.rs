@@ -9,6 +9,7 @@ mod access;
 mod assets;
 mod connections;
 mod documents;
+mod locks;
 mod metrics;
 mod overview;
 mod probes;
@@ -94,6 +95,10 @@ fn router(view: &Arc<NodeView>, control: WeakUnboundedSender<ToControl>) -> Rout
     let top = documents::answer_router("/api/top", control.clone(), ControlRequest::Top(TOP_COUNT_DEFAULT));
     let prefixes =
         documents::answer_router("/api/prefixes", control.clone(), ControlRequest::Prefixes(Vec::new()));
+    let locks = documents::router("/api/locks", {
+        let control = control.clone();
+        move || locks::document(control.clone())
+    });
     let history = documents::answer_router("/api/history", control.clone(), ControlRequest::History);
     let console = assets::router().merge(history).merge(overview::router(view.clone(), control));
     probes::router(view.clone())
@@ -101,6 +106,7 @@ fn router(view: &Arc<NodeView>, control: WeakUnboundedSender<ToControl>) -> Rout
         .merge(console.route_layer(guard(access::FOR_CONSOLE)))
         .merge(top.route_layer(guard(access::FOR_TOP)))
         .merge(prefixes.route_layer(guard(access::FOR_PREFIXES)))
+        .merge(locks.route_layer(guard(access::FOR_LOCKS)))
         .fallback(async || {
             plain(StatusCode::NOT_FOUND, "No such page. Try /, /metrics, /healthz, /readyz or /primary.")
         })

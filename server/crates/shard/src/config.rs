@@ -84,17 +84,18 @@ impl ShardConfig {
         supported.map_err(|error| Refusal::Answer(format!("ERR {error}")))
     }
 
-    /// Checks that all members know the `NOFLUSH` of a `CO.OPEN`, or the `ENDSESSIONS` of a flush. The command must not be relayed
-    /// otherwise: an older node would drop the link, or keep its part of the keys.
+    /// Checks that all members know the `NOFLUSH` of a `CO.OPEN`, the `AFTERTTL` of a `CO.CLOSE`, or the `ENDSESSIONS` of a flush.
+    /// The command must not be relayed otherwise: an older node would drop the link, or keep its part of the keys.
     ///
     /// # Errors
     /// Some member may run an older build.
     pub fn admit_session_options(&self, command: CommandId, argv: Argv<'_>) -> Result<(), Refusal> {
-        let has_option = match command {
-            CommandId::CoOpen => argv.len() > 3,
-            _ => argv.iter().any(|arg| arg.eq_ignore_ascii_case(b"ENDSESSIONS")),
+        let (has_option, feature) = match command {
+            CommandId::CoOpen => (argv.len() > 3, Feature::NoFlush),
+            CommandId::CoClose => (argv.len() > 3, Feature::VisibleLocks),
+            _ => (argv.iter().any(|arg| arg.eq_ignore_ascii_case(b"ENDSESSIONS")), Feature::NoFlush),
         };
-        if has_option { self.require(Feature::NoFlush) } else { Ok(()) }
+        if has_option { self.require(feature) } else { Ok(()) }
     }
 
     #[inline]

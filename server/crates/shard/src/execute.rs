@@ -165,7 +165,7 @@ impl Shard {
         self.admit_keys(request.spec, (request.slot, request.database), request.argv)?;
         if request.spec.id.is_coordination() {
             self.config.require(Feature::Coordination)?;
-            if request.spec.id == CommandId::CoOpen {
+            if matches!(request.spec.id, CommandId::CoOpen | CommandId::CoClose) {
                 self.config.admit_session_options(request.spec.id, request.argv)?;
             }
         }

@@ -2,6 +2,7 @@
 
 pub mod acl;
 pub mod function;
+mod locks;
 mod settings;
 
 pub use acl::AclRequest;
@@ -17,6 +18,7 @@ use carousel_protocol::resp::{Argv, Version};
 use carousel_settings::SettingsChange;
 pub use function::FunctionRequest;
 use futures::channel::oneshot;
+pub use locks::{LockCursor, LocksRequest};
 pub use settings::parse_setting_edits;
 
 pub use crate::cluster::meet::JoinRequest;
@@ -142,6 +144,8 @@ pub enum ControlRequest {
     FollowModes(Box<(FollowedLayout, Option<DatabaseRules>)>),
     /// `CAROUSEL PREFIXES [prefix...]`
     Prefixes(Vec<String>),
+    /// `CAROUSEL LOCKS [cursor] [COUNT n]`
+    Locks(LocksRequest),
     /// `CAROUSEL DATABASE PAUSE`
     PauseStandby,
     /// `CAROUSEL CREATE STANDALONE`, followed by the arguments of [`Self::Create`]
@@ -363,6 +367,7 @@ impl ControlRequest {
                 Ok(all) => Ok(Self::Indexes(Some(IndexChange::ReplaceAll(all)))),
                 Err(error) => Err(format!("ERR the indexes are not as CAROUSEL INDEXES gives them: {error}")),
             },
+            _ if is(sub, "LOCKS") => LocksRequest::parse(&rest).map(Self::Locks),
             [] if is(sub, "FEED") => Ok(Self::FeedSources),
             _ if is(sub, "PREFIXES") && rest.len() <= PREFIXES_MAX => Ok(Self::Prefixes(rest)),
             [words @ .., last] if is(sub, "CUT") && last.eq_ignore_ascii_case("RULES") => {

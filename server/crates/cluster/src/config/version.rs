@@ -93,6 +93,8 @@ pub enum Feature {
     MessagesOnLinks,
     /// Partly sharded databases, summaries of prefixes, and changes of mode that keep the usage data of keys.
     Prefixes,
+    /// Lists of locks, and revoked sessions.
+    VisibleLocks,
 }
 
 impl Feature {
@@ -126,7 +128,11 @@ impl Feature {
             | Self::OnlineModeChange
             | Self::ServerScope
             | Self::RelayedQuorum => 8,
-            Self::RangeRemovals | Self::OffersOnLinks | Self::MessagesOnLinks | Self::Prefixes => 9,
+            Self::RangeRemovals
+            | Self::OffersOnLinks
+            | Self::MessagesOnLinks
+            | Self::Prefixes
+            | Self::VisibleLocks => 9,
         }
     }
 
@@ -160,6 +166,7 @@ impl Feature {
             Self::RangeRemovals => "Records of ranges",
             Self::OffersOnLinks => "Offers without a call",
             Self::Prefixes => "Sharding by prefix",
+            Self::VisibleLocks => "Listing and revoking locks",
             Self::MessagesOnLinks => "Batches of messages between shards",
             Self::NoFlush => "Sessions with NOFLUSH",
             Self::OneServer => "Ordered messages and tracking options across nodes",

@@ -42,6 +42,12 @@ pub(crate) fn state_name(kind: u8, database: Database, rest: &[u8]) -> Vec<u8> {
     [&[kind][..], &database.get().to_be_bytes(), rest].concat()
 }
 
+/// The user's key whose role an entry of the reserved database decides.
+pub fn role_subject(name: &[u8]) -> Option<(Database, &[u8])> {
+    let (&[TRACKED, high, low], key) = name.split_first_chunk()? else { return None };
+    Some((Database::new(u16::from_be_bytes([high, low]))?, key))
+}
+
 /// A session, as the server identifies it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct SessionId {

@@ -4,6 +4,7 @@ pub(crate) mod activity;
 pub(crate) mod catch_up;
 pub(crate) mod databases;
 pub(crate) mod inspect;
+pub(crate) mod locks;
 pub(crate) mod memory;
 pub(crate) mod prefixes;
 pub mod service_manager;

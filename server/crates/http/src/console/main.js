@@ -4,6 +4,7 @@ import { drawLatency, drawRequests, record, recordHistory } from "./charts.js";
 import { drawDatabases, drawPrefixes } from "./databases.js";
 import { html } from "./dom.js";
 import { time } from "./format.js";
+import { drawLocks } from "./locks.js";
 import { describe, percentile99 } from "./model.js";
 import { drawPanels, drawVerdict, showNotices } from "./panels.js";
 import { drawRing } from "./ring.js";
@@ -14,6 +15,7 @@ import { drawNoTop, drawTop } from "./top.js";
 const INTERVAL_MS = 1000;
 const TOP_PAUSE_MS = 2000;
 const PREFIXES_PAUSE_MS = 5000;
+const LOCKS_PAUSE_MS = 3000;
 const TIMEOUT_MS = 5000;
 
 /** @type {{overview: Overview, atMs: number} | undefined} */
@@ -98,8 +100,17 @@ async function pollPrefixes() {
   setTimeout(pollPrefixes, PREFIXES_PAUSE_MS);
 }
 
+async function pollLocks() {
+  try {
+    drawLocks(await load("locks"));
+  } catch (error) {
+    if (error instanceof Error && error.cause === 403) return;
+  }
+  setTimeout(pollLocks, LOCKS_PAUSE_MS);
+}
+
 // The lists of keys and slots need the databases of the first overview.
-poll().then(() => Promise.all([pollTop(), pollPrefixes()]));
+poll().then(() => Promise.all([pollTop(), pollPrefixes(), pollLocks()]));
 // Without the history, the charts start when the page opens.
 load("history").then(
   (history) => {

@@ -124,6 +124,13 @@ fn node(out: &mut Exposition, view: &NodeView, map: &MapView, totals: &Totals) {
         view.unready().is_none(),
     );
     out.gauge("carousel_keys", "Keys in all copies on this node, including replicas.", totals.keys);
+    out.gauge(
+        "carousel_sessions",
+        "Coordination sessions of which this node is the primary.",
+        totals.sessions,
+    );
+    out.gauge("carousel_held_locks", "Locks of which this node is the primary.", totals.held_locks);
+    out.gauge("carousel_lock_waiters", "Entries that wait for those locks.", totals.lock_waiters);
     if let Some(unix_s) = view.tls.load().expires_unix_s() {
         out.gauge(
             "carousel_tls_certificate_expiry_timestamp_seconds",

@@ -212,6 +212,10 @@ metrics! {
         blocking_keys,
         /// Coordination sessions that are timed here.
         sessions,
+        /// Locks that those sessions hold.
+        held_locks,
+        /// Entries that wait for those locks.
+        lock_waiters,
         /// 1 while the shard's lease is valid.
         has_lease,
         /// Keys sent in transfers since the rebalance in progress began.

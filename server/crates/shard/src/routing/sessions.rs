@@ -28,6 +28,7 @@ impl Shard {
         for index in self.tables.coordinated_slots() {
             self.review_timers(now, index);
         }
+        self.sessions.count_some_locks(&self.tables);
         let log_bytes_max = self.turn_log_bytes() + LOG_BYTES_PER_STEP;
         for _ in 0..ENDED_PER_STEP {
             if self.turn_log_bytes() > log_bytes_max {

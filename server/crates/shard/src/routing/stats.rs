@@ -156,6 +156,11 @@ impl Stats<'_> {
         self.0.sessions.session_count()
     }
 
+    /// The locks and waiters of those sessions.
+    pub fn lock_counts(&self) -> carousel_commands::LockCounts {
+        self.0.sessions.lock_counts()
+    }
+
     /// The transactions that have an intent or a record in a slot that is served here.
     pub fn open_transactions(&self) -> Vec<(SlotId, TxnId)> {
         open_transactions(&self.0.slots, &self.0.tables)

@@ -12,13 +12,17 @@
 #[cfg(test)]
 mod tests;
 
+mod census;
 pub(crate) mod histories;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use carousel_commands::{Now, SessionId, Tables, TimerChange, is_stray_session, sessions_of, time_left_ms};
+use carousel_commands::{
+    LockCounts, Now, SessionId, Tables, TimerChange, is_stray_session, sessions_of, time_left_ms,
+};
 use carousel_protocol::SlotId;
 
+use self::census::Census;
 use crate::{Refusal, Slots};
 
 /// The most that the timers' clock advances at once. Longer than a tick, and well below the shortest ttl.
@@ -40,6 +44,7 @@ pub(crate) struct Sessions {
     timed_in: Vec<Option<u32>>,
     /// By slot index: since when every step has found the slot locked, on `clock_ns`.
     locked_since_ns: BTreeMap<usize, u64>,
+    census: Census,
 }
 
 #[derive(Clone, Copy)]
@@ -139,6 +144,16 @@ impl Sessions {
     /// Number of sessions that this shard times.
     pub(crate) fn session_count(&self) -> usize {
         self.timers.len()
+    }
+
+    /// The locks and waiters of those sessions, a second or a few ago.
+    pub(crate) fn lock_counts(&self) -> LockCounts {
+        // No step runs once the shard has no coordination state.
+        if self.timers.is_empty() { LockCounts::default() } else { self.census.counts() }
+    }
+
+    pub(crate) fn count_some_locks(&mut self, tables: &Tables) {
+        self.census.step(&self.timers, tables, self.clock_ns);
     }
 
     /// Stops the timers of a slot that takes no heartbeats. `admitted` is what a write would get, if the slot is led here.

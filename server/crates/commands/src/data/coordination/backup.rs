@@ -38,12 +38,6 @@ pub fn key_role(tables: &Tables, slot: SlotId, database: Database, key: &[u8]) -
     }
 }
 
-/// The user's key whose role an entry of the reserved database decides.
-pub fn role_subject(name: &[u8]) -> Option<(Database, &[u8])> {
-    let (&[TRACKED, high, low], key) = name.split_first_chunk()? else { return None };
-    Some((Database::new(u16::from_be_bytes([high, low]))?, key))
-}
-
 /// The slot's latest revision. No version or fencing token is higher. `None` if it has no coordination state.
 pub fn revision_of(tables: &Tables, slot: SlotId) -> Option<u64> {
     Reader { tables, slot, database: Database::MAIN }.structure::<Head>(HEAD).map(|head| head.revision)

@@ -23,14 +23,14 @@ use crate::limits::{SESSION_ITEMS_MAX, SESSION_NAME_BYTES_MAX};
 const LABEL_BYTES_MAX: usize = 1024;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Mode {
+pub(super) enum Mode {
     Exclusive,
     Shared,
     Permits(u64),
 }
 
 impl Mode {
-    fn name(self) -> &'static str {
+    pub(super) fn name(self) -> &'static str {
         match self {
             Self::Exclusive => "exclusive",
             Self::Shared => "shared",
@@ -45,15 +45,15 @@ impl Mode {
 }
 
 /// A member of a queue.
-struct Entry<'a> {
-    session: &'a [u8],
+pub(super) struct Entry<'a> {
+    pub(super) session: &'a [u8],
     number: u64,
-    mode: Mode,
-    label: Option<&'a [u8]>,
+    pub(super) mode: Mode,
+    pub(super) label: Option<&'a [u8]>,
 }
 
 impl<'a> Entry<'a> {
-    fn parse(member: &'a [u8]) -> Option<Self> {
+    pub(super) fn parse(member: &'a [u8]) -> Option<Self> {
         let mut words = member.splitn(4, |byte| *byte == b' ');
         let (session, number) = (words.next()?, number_from(words.next()?, 1).ok()?);
         let mode = match words.next()? {
@@ -82,11 +82,11 @@ pub(super) struct OwnEntry {
 }
 
 #[derive(Clone, Copy)]
-struct Queue<'a>(SortedSetRef<'a>);
+pub(super) struct Queue<'a>(pub(super) SortedSetRef<'a>);
 
 impl<'a> Queue<'a> {
     /// The queue of a key that is a lock.
-    fn of(reader: Reader<'a>, key: &[u8]) -> Option<Self> {
+    pub(super) fn of(reader: Reader<'a>, key: &[u8]) -> Option<Self> {
         reader.tracked(key).filter(|tracked| tracked.is_lock)?;
         SortedSetRef::of(reader.key(key)?.value()).map(Self)
     }
@@ -96,7 +96,7 @@ impl<'a> Queue<'a> {
     }
 
     /// How many entries hold the lock.
-    fn holders(self) -> usize {
+    pub(super) fn holders(self) -> usize {
         match self.modes().next() {
             None => 0,
             Some(Mode::Exclusive) => 1,

@@ -9,15 +9,11 @@ use carousel_protocol::prefixes::Rules;
 use carousel_protocol::resp::Argv;
 use carousel_protocol::{Database, SlotId, has_hash_tag, key_slot};
 
-use super::backup::role_subject;
-use super::state::{
-    EPHEMERAL_KEYS, HEAD, Head, INDEX, LOCK_ENTRIES, NO_FLUSH, REPLIES, Reader, SESSION, TIME_LEFT, Writer,
-    encode,
-};
+use super::state::{HEAD, Head, INDEX, Reader, SESSION_KINDS, Writer, encode};
 use super::{lock, session};
 use crate::data::exec::{Exec, Outcome};
 use crate::effect::{Effect, EffectSink, EffectsBuf, ItemsBuf, encode_score};
-use crate::keyspace::coordination::{SessionId, TRACKED, state_name};
+use crate::keyspace::coordination::{SessionId, TRACKED, role_subject, state_name};
 use crate::keyspace::tables::Tables;
 use crate::{CommandError, Now};
 
@@ -26,7 +22,7 @@ pub fn owner_of_item(name: &[u8]) -> Option<(Database, SlotId)> {
     let (&[kind, high, low], rest) = name.split_first_chunk()?;
     let slot = match kind {
         TRACKED => key_slot(rest),
-        SESSION | NO_FLUSH | TIME_LEFT | EPHEMERAL_KEYS | LOCK_ENTRIES | REPLIES => {
+        _ if SESSION_KINDS.contains(&kind) => {
             session::natural_slot_of(u64::from_be_bytes(rest.try_into().ok()?))?
         }
         _ => return None,

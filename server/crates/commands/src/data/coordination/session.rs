@@ -18,7 +18,8 @@ use carousel_store::{HashRef, SetRef};
 use serde::{Deserialize, Serialize};
 
 use super::state::{
-    EPHEMERAL_KEYS, LOCK_ENTRIES, NO_FLUSH, REPLIES, Reader, SESSION, TIME_LEFT, Tracked, Writer, reserve,
+    EPHEMERAL_KEYS, NO_FLUSH, REPLIES, REVOKED, Reader, SESSION, SESSION_KINDS, TIME_LEFT, Tracked, Writer,
+    reserve,
 };
 use super::{Options, lock, number_from};
 use crate::Now;
@@ -38,7 +39,7 @@ const SLOT_BITS: u32 = SlotId::COUNT.ilog2();
 /// What is stored of a session, besides its keys, lock entries and replies.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct Session {
-    ttl_ms: u32,
+    pub(super) ttl_ms: u32,
     /// The client is done with all request numbers up to this one.
     acknowledged: u64,
     /// Bytes of the remembered replies.
@@ -99,9 +100,10 @@ pub(super) fn number_of(reader: Reader<'_>, id: &[u8]) -> Option<u64> {
     (is_here && has_its_slot).then_some(number)
 }
 
-/// The live session with this id, and its number.
+/// The live session with this id, and its number. For its client, a revoked session has ended.
 pub(super) fn find(reader: Reader<'_>, id: &[u8]) -> Result<(u64, Session), CommandError> {
-    let revision = number_of(reader, id).ok_or(CommandError::NoSession)?;
+    let revision = number_of(reader, id).filter(|id| !reader.is_revoked(*id));
+    let revision = revision.ok_or(CommandError::NoSession)?;
     Ok((revision, reader.session(revision).ok_or(CommandError::NoSession)?))
 }
 
@@ -205,6 +207,10 @@ impl<'a> Reader<'a> {
         self.structure(&self.name(NO_FLUSH, &id.to_be_bytes())).unwrap_or(false)
     }
 
+    pub(super) fn is_revoked(self, id: u64) -> bool {
+        self.structure(&self.name(REVOKED, &id.to_be_bytes())).unwrap_or(false)
+    }
+
     fn time_left_ms(self, id: u64) -> Option<u32> {
         self.structure(&self.name(TIME_LEFT, &id.to_be_bytes()))
     }
@@ -265,7 +271,7 @@ impl Writer<'_> {
         for (number, entry) in lock::entries_of(self.read(), id) {
             lock::leave_queue(self, id, number, &entry);
         }
-        for kind in [SESSION, NO_FLUSH, TIME_LEFT, EPHEMERAL_KEYS, LOCK_ENTRIES, REPLIES] {
+        for kind in SESSION_KINDS {
             self.remove(&self.name(kind, &id.to_be_bytes()));
         }
         self.change_timer(id, TimerChange::Cancel);
@@ -313,17 +319,35 @@ pub(super) fn ping(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     Ok(())
 }
 
-/// `CO.CLOSE key session`
+/// `CO.CLOSE key session [AFTERTTL]`
 pub(super) fn close(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+    let [after_ttl] = Options::parse(argv.skip(3), ["AFTERTTL"])?.values;
     let reader = Reader::of(exec);
     // An id of another slot is an error: 0 would say that the session has ended.
     let id = number_of(reader, argv.get(2)).ok_or(CommandError::NoSession)?;
-    let is_live = reader.session(id).is_some();
+    if after_ttl.is_some() {
+        return revoke(exec, id);
+    }
+    // A client closes its session when a heartbeat is refused, although its stuck holder may still be at work.
+    let is_live = reader.session(id).is_some() && !reader.is_revoked(id);
     if is_live {
         let (keys, entries) = (reader.ephemeral_keys(id), lock::entries_of(reader, id));
         reserve(exec, keys.iter().chain(entries.iter().map(|(_, entry)| &entry.key)).map(Vec::as_slice))?;
         Writer::of(exec).end_session(id);
     }
     exec.reply.integer(is_live.into());
+    Ok(())
+}
+
+/// Makes the session refuse all requests. Its timer runs on, so it ends as if its client had died. Replies with its ttl.
+fn revoke(exec: &mut Exec<'_>, id: u64) -> Outcome {
+    let reader = Reader::of(exec);
+    let ttl_ms = reader.session(id).map(|session| session.ttl_ms);
+    if ttl_ms.is_some() && !reader.is_revoked(id) {
+        reserve(exec, [])?;
+        let mut state = Writer::of(exec);
+        state.store(&state.name(REVOKED, &id.to_be_bytes()), &true);
+    }
+    exec.reply.integer(ttl_ms.unwrap_or(0).into());
     Ok(())
 }

@@ -9,7 +9,7 @@ use carousel_protocol::{Database, SlotId};
 
 use super::lock::{self, Remainder};
 use super::session::sessions_of;
-use super::state::{LOCK_ENTRIES, NO_FLUSH, REPLIES, Reader, SESSION, TIME_LEFT, Writer};
+use super::state::{EPHEMERAL_KEYS, Reader, SESSION, SESSION_KINDS, Writer};
 use crate::data::exec::Exec;
 use crate::effect::Effect;
 use crate::keyspace::coordination::{SessionId, TRACKED, state_name};
@@ -46,7 +46,7 @@ impl Spared {
             if !is_affected(database) || !reader.outlives_flush(revision) {
                 continue;
             }
-            for kind in [SESSION, NO_FLUSH, TIME_LEFT, LOCK_ENTRIES, REPLIES] {
+            for kind in SESSION_KINDS.into_iter().filter(|kind| *kind != EPHEMERAL_KEYS) {
                 items.insert(reader.name(kind, &revision.to_be_bytes()));
             }
             for (_, entry) in lock::entries_of(reader, revision) {

@@ -11,7 +11,7 @@ use carousel_protocol::{Database, SlotId, key_slot};
 use serde::{Deserialize, Serialize};
 
 use super::{first_part_of, names_session, prefix_of, start_of_listed_keys};
-use crate::{Tables, is_flush};
+use crate::Tables;
 
 /// How many requests of one kind are looked at between two ticks.
 const REQUESTS_PER_TICK: u8 = 4;
@@ -68,8 +68,8 @@ impl ScriptRun {
     /// Notes its next command.
     #[cold]
     pub fn call(&mut self, spec: &CommandSpec, argv: Argv<'_>) {
-        use CommandId::{DbSize, Keys, RandomKey, Scan};
-        if (matches!(spec.id, Keys | Scan | DbSize | RandomKey) || is_flush(spec))
+        use CommandId::{DbSize, FlushAll, FlushDb, Keys, RandomKey, Scan};
+        if matches!(spec.id, Keys | Scan | DbSize | RandomKey | FlushAll | FlushDb)
             && self.listed.len() < NAMES_MAX
         {
             self.listed.insert(prefix_of(start_of_listed_keys(spec, argv)).into());

@@ -154,3 +154,58 @@ fn no_other_command_writes_to_a_lock() {
     node.database = carousel_protocol::Database::new(1).unwrap();
     node.check("SET {a}l v => OK\nCOPY {a}l {a}l REPLACE DB 0 => -WRONGTYPE");
 }
+
+#[test]
+fn a_revoked_session_is_refused_and_keeps_its_lock_until_its_ttl_is_over() {
+    let mut node = Node::new();
+    node.check(
+        "CO.OPEN {a} 1000 NOFLUSH => $stuck
+         CO.OPEN {a} 600000 NOFLUSH => $next
+         CO.LOCK {a}l $stuck 1 => $t
+         CO.LOCK {a}l $next 1 QUEUE => 0",
+    );
+    node.pass(500);
+    node.check(
+        "CO.PING {a} $stuck => 1000
+         CO.CLOSE {a} $stuck LATER => -ERR
+         CO.CLOSE {a} $stuck AFTERTTL => 1000
+         CO.CLOSE {a} $stuck AFTERTTL => 1000
+         FLUSHDB => OK
+         CO.PING {a} $stuck => -NOSESSION
+         CO.UNLOCK {a}l $stuck 1 => -NOSESSION
+         CO.EXEC {a} ONCE $stuck 2 IF {a}l HELD $t DO 2 INCR {a}n => -NOSESSION
+         CO.CLOSE {a} $stuck => 0",
+    );
+    node.pass(1000);
+    node.check("CO.LOCK {a}l $next 1 => 0");
+    node.pass(50);
+    node.check("CO.LOCK {a}l $next 1 => $u\nCO.CLOSE {a} $stuck AFTERTTL => 0\nCO.CLOSE {a} $next => 1");
+    assert_eq!(node.state_len(), 2, "the head and the history remain");
+}
+
+#[test]
+fn a_session_stays_revoked_through_a_restart() {
+    let mut node = Node::new();
+    node.check("CO.OPEN {a} 1000 => $s\nCO.LOCK {a}l $s 1 => _\nCO.CLOSE {a} $s AFTERTTL => 1000");
+    node.restart(true);
+    node.pass(900);
+    node.check("CO.PING {a} $s => -NOSESSION\nEXISTS {a}l => 1");
+    node.pass(200);
+    node.check("EXISTS {a}l => 0");
+}
+
+#[test]
+fn the_metrics_count_each_lock_once_although_a_pass_takes_several_steps() {
+    let mut node = Node::new();
+    for lock in 0..300 {
+        for mode in ["SHARED", "SHARED", "QUEUE"] {
+            let session = node.run(&format!("CO.OPEN l{lock} 600000"));
+            node.run(&format!("CO.LOCK l{lock} {session} 1 {mode}"));
+        }
+    }
+    node.pass(1000);
+    assert_eq!(node.shard.stats().lock_counts(), carousel_commands::LockCounts { held: 300, waiters: 300 });
+    node.check("FLUSHALL => OK");
+    node.pass(1500);
+    assert_eq!(node.shard.stats().lock_counts(), carousel_commands::LockCounts::default());
+}

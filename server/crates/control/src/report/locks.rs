@@ -1,0 +1,139 @@
+//! `CAROUSEL LOCKS`: one page of the cluster's locks.
+//!
+//! The listing goes through the slots in order. Every shard lists from the cursor on until it has enough, and the page ends where
+//! the first of them has stopped.
+
+use std::time::Duration;
+
+use carousel_admin::control_request::{LockCursor, LocksRequest};
+use carousel_cluster::config::Feature;
+use carousel_commands::list_locks;
+use carousel_node::ShardSender;
+use carousel_protocol::locks::{ListedLock, LockPage};
+use carousel_protocol::{Database, NodeId};
+use carousel_shard::Shard;
+use serde::{Deserialize, Serialize};
+
+use super::usage::is_led;
+use crate::error::Result;
+use crate::node_rpc::{NodeReply, NodeRequest, ask};
+use crate::run::Control;
+use crate::tasks::join_all;
+
+const TIMEOUT: Duration = Duration::from_secs(1);
+/// A shard stops after so many steps, even if they have found only other coordination state.
+const STEPS_MAX: usize = 512;
+/// A shard stops after so many holders and waiters, which bounds the size of its answer.
+const ENTRIES_MAX: usize = 2048;
+
+/// What some shards have listed.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+pub struct Listing {
+    locks: Vec<Found>,
+    /// The cursor from which locks may be lacking.
+    stop: Option<u64>,
+}
+
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+struct Found {
+    /// The cursor of the step that has found it.
+    cursor: u64,
+    name: Vec<u8>,
+    lock: ListedLock,
+}
+
+impl Listing {
+    fn merge(&mut self, other: Self) {
+        self.stop = self.stop.into_iter().chain(other.stop).min();
+        self.locks.extend(other.locks);
+        if let Some(stop) = self.stop {
+            self.locks.retain(|found| found.cursor < stop);
+        }
+    }
+
+    fn of_shard(core: &Shard, from: LockCursor, count: usize) -> Self {
+        let tables = &core.tables;
+        let mut slots: Vec<_> = tables
+            .coordinated_slots()
+            .into_iter()
+            .filter_map(|index| tables.local_slots().slot_at(index))
+            .collect();
+        slots.retain(|slot| is_led(core, *slot));
+        slots.sort_unstable();
+        let mut listing = Self::default();
+        let (mut steps, mut entries) = (0, 0);
+        for slot in slots {
+            let mut next = from.start_in(slot);
+            while let Some(position) = next {
+                let cursor = LockCursor::at(slot, position).number();
+                if listing.locks.len() >= count || steps == STEPS_MAX || entries >= ENTRIES_MAX {
+                    return Self { stop: Some(cursor), ..listing };
+                }
+                let step = list_locks(tables, slot, position);
+                for (name, lock) in step.locks {
+                    entries += lock.holders.len() + lock.waiters.len();
+                    listing.locks.push(Found { cursor, name, lock });
+                }
+                next = step.next;
+                steps += 1;
+            }
+        }
+        listing
+    }
+}
+
+/// The locks of this node's primary slots. `None` if a shard does not answer.
+pub(crate) async fn listing_here(shards: &[ShardSender], cursor: u64, count: usize) -> Option<Listing> {
+    let from = LockCursor::of_number(cursor)?;
+    let of_shard = |shard: &ShardSender| {
+        tokio::time::timeout(TIMEOUT, shard.ask(move |core| Listing::of_shard(core, from, count)))
+    };
+    let mut all = Listing::default();
+    for listing in join_all(shards.iter().map(of_shard)).await {
+        all.merge(listing.ok()?.ok()?);
+    }
+    Some(all)
+}
+
+impl Control {
+    pub(crate) async fn locks(&self, request: LocksRequest) -> Result<LockPage> {
+        let map = self.view.map();
+        map.state.require(Feature::VisibleLocks)?;
+        let others = map.state.members.keys().copied().filter(|node| *node != self.me);
+        let nodes: Vec<_> = others.chain([self.me]).collect();
+        let listings = join_all(nodes.iter().map(|node| self.listing_of(*node, request))).await;
+
+        let mut page = LockPage::default();
+        let mut all = Listing::default();
+        for (node, listing) in nodes.into_iter().zip(listings) {
+            match listing {
+                Some(listing) => all.merge(listing),
+                None if node == self.me => page.missing.push(self.view.own_address()),
+                None => page.missing.push(map.state.address_of(node)),
+            }
+        }
+        if let Some(account) = self.view.limits_of(Some(request.user)) {
+            all.locks.retain(|Found { name, lock, .. }| {
+                Database::new(lock.database).is_some_and(|database| account.user.may_read(database, name))
+            });
+        }
+        page.locks = all.locks.into_iter().map(|found| found.lock).collect();
+        page.cursor = all.stop.map(|stop| stop.to_string());
+        Ok(page)
+    }
+
+    async fn listing_of(&self, node: NodeId, request: LocksRequest) -> Option<Listing> {
+        let (cursor, count) = (request.cursor.number(), request.count);
+        if node == self.me {
+            return listing_here(&self.shards, cursor, count).await;
+        }
+        if self.view.map().unreachable.contains(&node) {
+            return None;
+        }
+        let question = NodeRequest::Locks { cursor, count };
+        match tokio::time::timeout(2 * TIMEOUT, ask(&self.group, node, &question, 2 * TIMEOUT)).await {
+            Ok(Ok(NodeReply::Locks(listing))) => listing,
+            _ => None,
+        }
+    }
+}

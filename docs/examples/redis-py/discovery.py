@@ -19,12 +19,9 @@ parser.add_argument("address")
 arguments = parser.parse_args()
 client = RedisCluster.from_url(arguments.url) if arguments.cluster else Redis.from_url(arguments.url)
 
-# Each instance is a shared holder of one lock, so it leaves the list when its session ends.
 with (
     Coordinator(client, ttl=arguments.ttl_ms / 1000) as coordinator,
-    coordinator.lock("web", shared=True, label=json.dumps([arguments.name, arguments.address])) as registration,
+    coordinator.register("web", arguments.name, arguments.address),
 ):
-    for instances in coordinator.watch("web"):
-        if not registration.held:
-            break
-        print(json.dumps(dict(json.loads(each.label) for each in instances if each.label)), flush=True)
+    for instances in coordinator.watch_instances("web"):
+        print(json.dumps({each.id: each.value for each in instances}), flush=True)

@@ -1,9 +1,10 @@
-"""Locks, elections, fenced writes and exactly-once requests for Carousel, on top of redis-py.
+"""Locks, elections, watched configuration and service discovery for Carousel, on top of redis-py or valkey-py.
 
-`carousel_coordination.asyncio` has the same `Coordinator` and `Lock` for asyncio.
+`carousel_coordination.asyncio` has the same `Coordinator`, `Lock` and `Registration` for asyncio.
 """
 
-from ._blocking import Coordinator, Lock
+from ._blocking import Coordinator, Lock, Registration
+from ._discovery import Instance
 from ._errors import (
     Closed,
     CommandFailed,
@@ -13,7 +14,9 @@ from ._errors import (
     NotCarousel,
     OutcomeUnknown,
     Unavailable,
+    VersionConflict,
 )
+from ._values import Entry
 from ._wire import Command, Holder
 
 __all__ = [
@@ -22,11 +25,15 @@ __all__ = [
     "CommandFailed",
     "CoordinationError",
     "Coordinator",
+    "Entry",
     "Holder",
+    "Instance",
     "Lock",
     "LockLost",
     "LockTimeout",
     "NotCarousel",
     "OutcomeUnknown",
+    "Registration",
     "Unavailable",
+    "VersionConflict",
 ]

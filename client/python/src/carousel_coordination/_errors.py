@@ -1,4 +1,4 @@
-"""The package's errors. A refusal by the server, such as `WRONGTYPE`, is raised as redis-py's own error."""
+"""The package's errors. A refusal by the server, such as `WRONGTYPE`, is raised as the library's own error."""
 
 from typing import Any
 
@@ -12,7 +12,7 @@ class LockLost(CoordinationError):
 
 
 class LockTimeout(CoordinationError, TimeoutError):
-    """The lock was not granted in time."""
+    """The lock was not granted in time. If the server was unreachable, `__cause__` says why."""
 
 
 class Unavailable(CoordinationError):
@@ -28,6 +28,10 @@ class CommandFailed(CoordinationError):
 
     #: One reply for each command. That of a failed command is its error.
     replies: list[Any]
+
+
+class VersionConflict(CoordinationError):
+    """The key does not have the version that the write requires. Nothing was written."""
 
 
 class NotCarousel(CoordinationError):

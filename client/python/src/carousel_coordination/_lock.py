@@ -1,7 +1,7 @@
-"""One entry in a lock's queue, from the request to the release."""
+"""An entry in a lock's queue, from the request to the release, and the `Lock` that its holder gets."""
 
 import asyncio
-from contextlib import ExitStack, suppress
+from contextlib import suppress
 from typing import Any
 
 from ._errors import LockLost, LockTimeout, SessionEnded
@@ -10,21 +10,80 @@ from ._transport import REQUEST_TIMEOUT_S, Request
 from ._wire import Command, Key, batch_clauses, batch_replies
 
 
+class QueueEntry:
+    def __init__(self, session: Session, name: Key, options: Command) -> None:
+        self.session = session
+        self.name = name
+        self.options = options
+        self.token = 0
+        #: Whether the server has answered the request.
+        self.was_accepted = False
+        #: One event for each `Lock` that is not released. Only a reentrant lock has several.
+        self.holders: set[asyncio.Event] = set()
+        #: The request number, while the server may have an entry for it.
+        self._number: int | None = None
+        self._was_broken = False
+
+    async def acquire(self, waits: bool) -> None:
+        session = self.session
+        deadline = session.timing.deadline()
+        session.add_user(self)
+        try:
+            # The server finds an entry also after its number is acknowledged, so the number need not last for the wait.
+            async with session.number(deadline) as self._number:
+                command: Command = ["CO.LOCK", self.name, session.id, self._number, *self.options]
+                token = await session.call(Request([*command, "QUEUE"] if waits else command), deadline)
+            self.was_accepted = True
+            while token == 0:
+                token = await session.call(Request(command, blocks=True))
+            if token is None:
+                self._number = None
+                raise LockTimeout(f"the lock {self.name!r} is taken")
+            # The grant may have been delayed until the session's time was up.
+            await session.wait_live()
+        except BaseException:
+            session.spawn(self._unlock())
+            raise
+        self.token = token
+
+    @property
+    def is_held(self) -> bool:
+        return self.session.is_live and not any(lost.is_set() for lost in self.holders)
+
+    async def release(self, was_held: bool) -> bool:
+        """Returns whether the lock was held until now. In an outage, the release goes on in the background."""
+        unlocking = self.session.spawn(self._unlock())
+        if was_held:
+            await asyncio.wait([unlocking], timeout=REQUEST_TIMEOUT_S)
+        return was_held and not self._was_broken
+
+    async def _unlock(self) -> None:
+        """An unlock that overtakes its lock request uses up the number, so the order of the two does not matter."""
+        try:
+            if self._number is not None and not self.session.has_ended:
+                await self.session.call(Request(["CO.UNLOCK", self.name, self.session.id, self._number]))
+        except SessionEnded:
+            self._was_broken = True
+        except Exception:
+            # A live session would keep the entry for ever.
+            if self.was_accepted:
+                self.session.end()
+        finally:
+            self.session.remove_user(self)
+
+
 class Lock:
     """A lock that was granted. Once lost or released, it is never held again."""
 
-    #: The fencing token. It is higher than that of every earlier exclusive holder.
-    token: int
-
-    def __init__(self, session: Session, name: Key) -> None:
-        self.name = name
-        self._session = session
+    def __init__(self, entry: QueueEntry) -> None:
+        self.name = entry.name
+        #: The fencing token. It is higher than that of every earlier exclusive holder.
+        self.token = entry.token
+        self._entry = entry
+        self._session = entry.session
         self._lost = asyncio.Event()
-        #: The request number, while the server may have an entry for it.
-        self._number: int | None = None
-        self._was_accepted = False
-        self._was_broken = False
-        self._session_use = ExitStack()
+        entry.holders.add(self._lost)
+        entry.session.holders.add(self._lost)
 
     @property
     def held(self) -> bool:
@@ -46,52 +105,22 @@ class Lock:
                 reply = await self._session.execute(self.name, clauses, self._session.timing.deadline())
                 if reply[0]:
                     return batch_replies(reply[2])
+            for lost in self._entry.holders:
+                lost.set()
         self._lost.set()
-        raise LockLost(f"the lock {self.name!r} is no longer held; nothing was written")
+        why = f"the lock {self.name!r} is no longer held; nothing was written"
+        raise LockLost(why) from self._session.heartbeat_failure
 
-    async def _acquire(self, options: Command, waits: bool) -> None:
-        session = self._session
-        deadline = session.timing.deadline()
-        self._session_use.enter_context(session.in_use())
-        try:
-            # The server finds an entry also after its number is acknowledged, so the number need not last for the wait.
-            async with session.number(deadline) as self._number:
-                command: Command = ["CO.LOCK", self.name, session.id, self._number, *options]
-                token = await session.call(Request([*command, "QUEUE"] if waits else command), deadline)
-            self._was_accepted = True
-            while token == 0:
-                token = await session.call(Request(command, blocks=True))
-            if token is None:
-                self._number = None
-                raise LockTimeout(f"the lock {self.name!r} is taken")
-            # The grant may have been delayed until the session's time was up.
-            await session.wait_live()
-        except BaseException:
-            session.spawn(self._unlock())
-            raise
-        self.token = token
-        session.add_holder(self._lost)
-
-    async def _release(self) -> bool:
-        """Returns whether the lock was held until now. In an outage, the release goes on in the background."""
+    async def release(self) -> None:
+        """Releases the lock, and raises `LockLost` if it was lost before. Further calls do nothing."""
+        if self._lost not in self._entry.holders:
+            return
         was_held = self.held
         self._lost.set()
         self._session.holders.discard(self._lost)
-        unlocking = self._session.spawn(self._unlock())
-        if was_held:
-            await asyncio.wait([unlocking], timeout=REQUEST_TIMEOUT_S)
-        return was_held and not self._was_broken
-
-    async def _unlock(self) -> None:
-        """An unlock that overtakes its lock request uses up the number, so the order of the two does not matter."""
-        with self._session_use:
-            if self._number is None or self._session.has_ended:
-                return
-            try:
-                await self._session.call(Request(["CO.UNLOCK", self.name, self._session.id, self._number]))
-            except SessionEnded:
-                self._was_broken = True
-            except Exception:
-                # A live session would keep the entry for ever.
-                if self._was_accepted:
-                    self._session.end()
+        self._entry.holders.remove(self._lost)
+        if not self._entry.holders:
+            was_held = await self._entry.release(was_held)
+        if not was_held:
+            why = f"the lock {self.name!r} was lost before the end of the block"
+            raise LockLost(why) from self._session.heartbeat_failure

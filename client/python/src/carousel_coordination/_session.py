@@ -1,27 +1,20 @@
-"""The server-side session of one slot: its heartbeats, its deadline and its request numbers."""
+"""The server-side session of one slot: its deadline, its users and its request numbers."""
 
 import asyncio
-import logging
 import math
-from collections.abc import AsyncIterator, Coroutine, Iterator
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass
 from typing import Any
 
-from redis import ResponseError
-
 from ._errors import SessionEnded, Unavailable
-from ._transport import RETRY_PAUSE_S, Request, Transport, is_outage, now
-from ._wire import Argument, Command
+from ._transport import RETRY_PAUSE_S, Request, Transport, now
+from ._wire import Argument, Command, code_of, slot_of
 
 #: How far a request number may be above the finished ones. The server stores the replies in between.
 WINDOW = 32
 #: Lock requests carry no acknowledgement, so every this many numbers a ping does. The server's limit is 1,024.
 UNACKNOWLEDGED_MAX = 512
-#: Timers stand still while the machine is suspended, so the clock is read at least this often.
-CLOCK_CHECK_S = 0.25
-
-log = logging.getLogger("carousel_coordination")
 
 
 @dataclass(frozen=True)
@@ -65,47 +58,68 @@ class RequestNumbers:
 
 
 class Session:
-    """Opens itself, and stays open until it has had no user between two heartbeats."""
+    """Opens itself, and then calls `on_open`, which arranges for its heartbeats."""
 
-    def __init__(self, key: Argument, timing: Timing, requests: Transport, heartbeats: Transport) -> None:
+    def __init__(
+        self, key: Argument, timing: Timing, requests: Transport, on_open: Callable[["Session"], None]
+    ) -> None:
         self.id: str | bytes = ""
+        self.slot = slot_of(key)
         self.timing = timing
         self.has_ended = False
         #: One event per held lock. All are set when the session is in doubt.
         self.holders: set[asyncio.Event] = set()
+        #: When the last answered heartbeat was sent.
+        self.renewed = now()
+        #: Why the last heartbeat has failed, until one succeeds.
+        self.heartbeat_failure: Exception | None = None
         self._key = key
         self._requests = requests
-        self._heartbeats = heartbeats
         self._numbers = RequestNumbers()
         self._acknowledged = 0
-        #: When the last answered heartbeat was sent.
-        self._renewed = now()
-        self._users = 0
+        self._users: set[object] = set()
         self._was_used = True
+        #: False once the server has ended it, or while a holder that was told may still be at work.
+        self._may_close = True
         self._failure: Exception | None = None
         self._tasks: set[asyncio.Task[None]] = set()
-        self._clock: asyncio.Task[None] | None = None
-        self._opening = self.spawn(self._open())
+        self._opening = self.spawn(self._open(on_open))
 
     @property
     def is_live(self) -> bool:
         """Whether the server will keep the session for at least the margin."""
-        return not self.has_ended and self._time_left() > 0
+        return not self.has_ended and now() < self.renewed + self.timing.ttl_s - self.timing.margin_s
 
-    @contextmanager
-    def in_use(self) -> Iterator[None]:
-        self._users += 1
-        try:
-            yield
-        finally:
-            self._users -= 1
-            self._was_used = True
+    def add_user(self, user: object) -> None:
+        """Keeps the session open until `remove_user`."""
+        self._users.add(user)
 
-    def add_holder(self, lost: asyncio.Event) -> None:
-        """The clock is watched only while there are holders, because a process may have thousands of sessions."""
-        self.holders.add(lost)
-        if self._clock is None or self._clock.done():
-            self._clock = self.spawn(self._watch_clock())
+    def remove_user(self, user: object) -> None:
+        self._users.discard(user)
+        self._was_used = True
+
+    def is_idle(self) -> bool:
+        """Whether the session has had no user since the last call."""
+        was_used, self._was_used = self._was_used, False
+        return not (self._users or was_used)
+
+    def renew(self, sent: float) -> None:
+        # A late answer must not revive a lock that its holder may have seen as lost.
+        self.signal_doubt()
+        self.renewed = max(self.renewed, sent)
+        self.heartbeat_failure = None
+
+    def signal_doubt(self) -> None:
+        if self.holders and not self.is_live:
+            while self.holders:
+                self.holders.pop().set()
+
+    def ping(self) -> Command:
+        return ["CO.PING", self._key, self.id, "ACK", self._numbers.finished]
+
+    async def wait_open(self) -> None:
+        await asyncio.wait([self._opening])
+        self._check_not_ended()
 
     def spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         """Runs `work` in the background, at most until the session is closed."""
@@ -117,13 +131,12 @@ class Session:
     @asynccontextmanager
     async def number(self, deadline: float) -> AsyncIterator[int]:
         """Waits until the session is open, and gives a request number. The number is finished after the block."""
-        await asyncio.wait([self._opening])
-        self._check_not_ended()
+        await self.wait_open()
         number = await self._numbers.take()
         try:
             if number > self._acknowledged + UNACKNOWLEDGED_MAX:
                 finished = self._numbers.finished
-                await self.call(self._ping(), deadline)
+                await self.call(Request(self.ping()), deadline)
                 self._acknowledged = max(self._acknowledged, finished)
             yield number
         finally:
@@ -135,11 +148,11 @@ class Session:
 
     async def execute(self, key: Argument, clauses: Command, deadline: float) -> Any:
         """Runs a `CO.EXEC` exactly once."""
-        with self.in_use(), self._noticing_end():
+        with self._in_use(), self._noticing_end():
             while True:
                 try:
                     return await self._execute_numbered(key, clauses, deadline)
-                except ResponseError as error:
+                except Exception as error:
                     # The large replies of other callers fill the session. Only a later number can acknowledge them.
                     if not str(error).startswith("LIMIT the session remembers"):
                         raise
@@ -150,25 +163,37 @@ class Session:
         while not self.is_live:
             self._check_not_ended()
             if now() > deadline:
-                raise Unavailable("the lock was not taken, because the session's heartbeats are not answered")
+                why = "the lock was not taken, because the session's heartbeats are not answered"
+                raise Unavailable(why) from self.heartbeat_failure
             await asyncio.sleep(RETRY_PAUSE_S)
 
     def end(self) -> None:
         """Tells the holders and stops the heartbeats, so that the session expires."""
-        self.has_ended = True
-        self._signal_doubt()
+        self._may_close = False
+        self._stop()
+
+    def retire(self) -> None:
+        """Ends an idle session at once, and closes it on the server in the background."""
+        self._stop()
+        self.spawn(self._send_close())
 
     async def close(self) -> None:
         """Ends the session, also on the server. If that fails, the session expires."""
-        was_open = self.id and not self.has_ended
-        self.end()
-        others = [task for task in self._tasks if task is not asyncio.current_task()]
-        for task in others:
+        self._stop()
+        for task in self._tasks:
             task.cancel()
-        await asyncio.gather(*others, return_exceptions=True)
-        if was_open:
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await self._send_close()
+
+    def _stop(self) -> None:
+        self.has_ended = True
+        self.signal_doubt()
+
+    async def _send_close(self) -> None:
+        if self.id and self._may_close:
             with suppress(Exception):
                 await self._requests.call(Request(["CO.CLOSE", self._key, self.id]), now() + 1)
+            self._may_close = False
 
     async def _execute_numbered(self, key: Argument, clauses: Command, deadline: float) -> Any:
         async with self.number(deadline) as number:
@@ -178,59 +203,31 @@ class Session:
             self._acknowledged = max(self._acknowledged, finished)
             return reply
 
-    async def _open(self) -> None:
+    async def _open(self, on_open: Callable[["Session"], None]) -> None:
         command: Command = ["CO.OPEN", self._key, math.ceil(self.timing.ttl_s * 1000)]
         deadline = self.timing.deadline()
         try:
             try:
                 self.id = await self.call(Request([*command, "NOFLUSH"]), deadline)
-            except ResponseError as error:
+            except Exception as error:
                 # A cluster refuses the option while it has a node of version 0.3.0.
-                if "NOFLUSH" not in str(error) and "wrong number of arguments" not in str(error):
+                if not code_of(error) or not ("NOFLUSH" in str(error) or "wrong number of arguments" in str(error)):
                     raise
                 self.id = await self.call(Request(command), deadline)
         except Exception as error:
             self._failure = error
             self.end()
         else:
-            self.spawn(self._send_heartbeats())
+            on_open(self)
 
-    async def _send_heartbeats(self) -> None:
-        while True:
-            await asyncio.sleep(max(self._renewed + self.timing.ttl_s / 3 - now(), RETRY_PAUSE_S))
-            if self.has_ended or not (self._users or self._was_used):
-                break
-            self._was_used = False
-            sent = now()
-            try:
-                await self._heartbeats.attempt(self._ping())
-            except SessionEnded:
-                self.end()
-            except Exception as error:
-                log.log(logging.DEBUG if is_outage(error) else logging.WARNING, "a heartbeat failed: %s", error)
-            else:
-                # A late answer must not revive a lock that its holder may have seen as lost.
-                self._signal_doubt()
-                self._renewed = sent
-        await self.close()
-
-    async def _watch_clock(self) -> None:
-        """A task of its own, so that a heartbeat that hangs does not delay the signal."""
-        while self.holders:
-            left = self._time_left()
-            self._signal_doubt()
-            await asyncio.sleep(left if 0 < left < CLOCK_CHECK_S else CLOCK_CHECK_S)
-
-    def _ping(self) -> Request:
-        return Request(["CO.PING", self._key, self.id, "ACK", self._numbers.finished])
-
-    def _time_left(self) -> float:
-        return self._renewed + self.timing.ttl_s - self.timing.margin_s - now()
-
-    def _signal_doubt(self) -> None:
-        if not self.is_live:
-            while self.holders:
-                self.holders.pop().set()
+    @contextmanager
+    def _in_use(self) -> Iterator[None]:
+        user = object()
+        self.add_user(user)
+        try:
+            yield
+        finally:
+            self.remove_user(user)
 
     def _check_not_ended(self) -> None:
         if self.has_ended:

@@ -2,30 +2,26 @@
 
 import asyncio
 import random
-from contextlib import suppress
 from typing import Any
 
-import redis
-import redis.asyncio
-from redis.exceptions import RedisClusterException
-
-from ._connection import Address, Connection, new_connection
+from ._connection import Address, Connector
+from ._libraries import is_a, is_for_asyncio
 from ._wire import text
 
-Client = redis.Redis | redis.RedisCluster | redis.asyncio.Redis | redis.asyncio.RedisCluster
+
+def connector_of(pool: Any) -> Connector:
+    # A Sentinel pool's own kind of connection would ask the Sentinels by itself, with the user's timeouts.
+    kind = next(kind for kind in pool.connection_class.__mro__ if not hasattr(kind, "connect_to"))
+    return Connector(kind, pool.connection_kwargs)
 
 
 class Topology:
     """A client with one address, and the base of the other kinds. The address `None` is the client's own."""
 
     def __init__(self, pool: Any) -> None:
-        self._kind: type = pool.connection_class
-        self._options: dict[str, Any] = pool.connection_kwargs
+        self.connector = connector_of(pool)
 
-    def connection(self, address: Address | None) -> Connection:
-        return new_connection(self._kind, self._options, address)
-
-    async def locate(self, failed: Address | None) -> Address | None:
+    async def locate(self, failed: Address | None, timeout_s: float) -> Address | None:
         """A node that serves or redirects requests. `failed` is the last node that did neither."""
         return None
 
@@ -37,20 +33,19 @@ class Topology:
 class SentinelTopology(Topology):
     def __init__(self, pool: Any) -> None:
         super().__init__(pool)
-        # A managed connection would ask the Sentinels by itself, with the user's timeouts.
-        self._kind = next(kind for kind in self._kind.__mro__ if not hasattr(kind, "connect_to"))
         self._manager = pool.sentinel_manager
         self._name: str = pool.service_name
+        self._sentinels = [connector_of(each.connection_pool) for each in self._manager.sentinels]
 
-    async def locate(self, failed: Address | None) -> Address:
+    async def locate(self, failed: Address | None, timeout_s: float) -> Address:
         # All are asked at once, because a hung node's Sentinel hangs too.
-        questions = [asyncio.create_task(self._ask(each.connection_pool)) for each in self._manager.sentinels]
-        failure: Exception = redis.ConnectionError("the client has no Sentinels")
+        questions = [asyncio.create_task(self._ask(sentinel, timeout_s)) for sentinel in self._sentinels]
+        failure: Exception = ConnectionError("the client has no Sentinels")
         try:
             for answer in asyncio.as_completed(questions):
                 try:
                     return await answer
-                except (redis.RedisError, OSError) as error:
+                except Exception as error:
                     failure = error
             raise failure
         finally:
@@ -58,15 +53,16 @@ class SentinelTopology(Topology):
                 question.cancel()
             await asyncio.gather(*questions, return_exceptions=True)
 
-    async def _ask(self, pool: Any) -> Address:
-        connection = Topology(pool).connection(None)
+    async def _ask(self, sentinel: Connector, timeout_s: float) -> Address:
+        connection = sentinel.connection(None, timeout_s)
         try:
             await connection.open()
             master = await connection.call(["SENTINEL", "GET-MASTER-ADDR-BY-NAME", self._name])
         finally:
             await connection.close()
         if not master:
-            raise redis.ConnectionError(f"the Sentinels know no master named {self._name!r}")
+            raise ConnectionError(f"the Sentinels know no master named {self._name!r}")
+        # Only redis-py has the option `force_master_ip`, and it has no public way to read it.
         return getattr(self._manager, "_force_master_ip", None) or text(master[0]), int(master[1])
 
 
@@ -74,18 +70,23 @@ class ClusterTopology(Topology):
     def __init__(self, client: Any) -> None:
         self._client = client
         self._known: set[Address] = set()
-        if isinstance(client, redis.RedisCluster):
-            super().__init__(client.get_redis_connection(self._nodes()[0]).connection_pool)
+        node = self._nodes()[0]
+        if is_for_asyncio(type(client)):
+            super().__init__(node)
         else:
-            super().__init__(self._nodes()[0])
+            client_of = getattr(client, "get_valkey_connection", None) or client.get_redis_connection
+            super().__init__(client_of(node).connection_pool)
 
-    async def locate(self, failed: Address | None) -> Address:
+    async def locate(self, failed: Address | None, timeout_s: float) -> Address:
         is_first = not self._known
         self._learn()
-        if is_first and isinstance(self._client, redis.asyncio.RedisCluster):
+        if is_first and is_for_asyncio(type(self._client)):
             # This client knows only its seeds until its first use. After a failure, our own request finds the cause.
-            with suppress(RedisClusterException):
+            try:
                 await self._client.initialize()
+            except Exception as error:
+                if not is_a(error, "RedisClusterException", "ValkeyClusterException"):
+                    raise
             self._learn()
         return random.choice(list(self._known - {failed} or self._known))
 
@@ -101,10 +102,10 @@ class ClusterTopology(Topology):
         return list(self._client.get_nodes() or self._client.nodes_manager.startup_nodes.values())
 
 
-def topology_of(client: Client) -> Topology:
-    if isinstance(client, redis.RedisCluster | redis.asyncio.RedisCluster):
+def topology_of(client: Any) -> Topology:
+    if is_a(client, "RedisCluster", "ValkeyCluster"):
         return ClusterTopology(client)
-    if not isinstance(client, redis.Redis | redis.asyncio.Redis):
+    if not is_a(client, "Redis", "Valkey"):
         raise TypeError(f"expected Redis, RedisCluster or Sentinel.master_for(), not {type(client).__name__}")
     pool = client.connection_pool
     return SentinelTopology(pool) if hasattr(pool, "sentinel_manager") else Topology(pool)

@@ -3,13 +3,13 @@
 import asyncio
 import math
 import time
-from contextlib import nullcontext
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager, nullcontext
 from typing import Any
-
-from redis import exceptions
 
 from ._connection import Address, Connection
 from ._errors import Closed, NotCarousel, OutcomeUnknown, SessionEnded, Unavailable
+from ._libraries import is_a
 from ._topology import Topology
 from ._wire import Command, code_of, slot_of
 
@@ -22,6 +22,8 @@ CONNECTIONS_MAX = 8
 #: Per node. Further sessions wait outside the queue for connections. Otherwise a burst of calls would open all its
 #: sessions before it used any, and their heartbeats would crowd out those of the held locks.
 OPENINGS_MAX = 4
+#: Per node. Otherwise the handshakes of many waiters that reconnect at once would delay the heartbeats.
+HANDSHAKES_MAX = 4
 REDIRECTIONS_MAX = 5
 OUTAGE_CODES = {"BUSY", "CLUSTERDOWN", "IDONTKNOW", "MASTERDOWN", "NOQUORUM", "NOREPLICAS", "TRYAGAIN"}
 
@@ -33,10 +35,19 @@ def now() -> float:
 
 def is_outage(error: Exception) -> bool:
     """Whether the same request may succeed later, or at another node."""
-    if isinstance(error, exceptions.ResponseError):
+    if is_a(error, "ResponseError"):
         return code_of(error) in OUTAGE_CODES
-    is_network = isinstance(error, OSError | exceptions.ConnectionError | exceptions.TimeoutError)
-    return is_network and not isinstance(error, exceptions.AuthenticationError)
+    is_network = isinstance(error, OSError) or is_a(error, "ConnectionError", "TimeoutError")
+    return is_network and not is_a(error, "AuthenticationError")
+
+
+@asynccontextmanager
+async def answer_within(timeout_s: float) -> AsyncIterator[None]:
+    try:
+        async with asyncio.timeout(timeout_s):
+            yield
+    except TimeoutError as error:
+        raise TimeoutError(f"no answer within {timeout_s:g} s") from error
 
 
 class Request:
@@ -45,20 +56,22 @@ class Request:
     def __init__(self, command: Command, *, blocks: bool = False) -> None:
         self.command = [*command, "BLOCK", BLOCK_MS] if blocks else command
         self.blocks = blocks
+        self.slot = slot_of(command[1])
         #: The attempts that were sent and not clearly refused. Each of them may have taken effect.
         self.attempts_in_doubt = 0
 
 
 class Pool:
-    """The connections to one node. Each carries one request at a time."""
+    """The connections to one node. Each carries one request or one pipeline at a time."""
 
     def __init__(self, topology: Topology, address: Address | None, timeout_s: float) -> None:
-        self._topology = topology
+        self._connector = topology.connector
         self._address = address
         self._timeout_s = timeout_s
         self._idle: list[Connection] = []
         self._limit = asyncio.Semaphore(CONNECTIONS_MAX)
         self._openings = asyncio.Semaphore(OPENINGS_MAX)
+        self._handshakes = asyncio.Semaphore(HANDSHAKES_MAX)
         self._is_closed = False
 
     async def send(self, request: Request, is_asking: bool) -> Any:
@@ -66,46 +79,71 @@ class Pool:
             self._openings if request.command[0] == "CO.OPEN" else nullcontext(),
             nullcontext() if request.blocks else self._limit,
         ):
-            if self._is_closed:
-                raise ConnectionError("the node has failed another request")
-            is_new = not self._idle
-            connection = self._topology.connection(self._address) if is_new else self._idle.pop()
-            is_reusable = False
-            try:
-                async with asyncio.timeout(self._timeout_s + (BLOCK_MS / 1000 if request.blocks else 0)):
-                    if is_new:
-                        await connection.open()
-                    if is_asking:
-                        await connection.call(["ASKING"])
-                    request.attempts_in_doubt += 1
-                    try:
-                        reply = await connection.call(request.command)
-                    except (exceptions.ResponseError, exceptions.AuthenticationError, exceptions.DataError) as error:
-                        if not is_outage(error):
-                            request.attempts_in_doubt -= 1
-                        is_reusable = True
-                        raise
-                is_reusable = True
-                return reply
-            finally:
-                if is_reusable and not self._is_closed and len(self._idle) < CONNECTIONS_MAX:
-                    self._idle.append(connection)
-                else:
-                    await connection.close()
+            replies: list[Any] = []
+            async with self._connection(BLOCK_MS / 1000 if request.blocks else 0) as connection:
+                if is_asking:
+                    await connection.call(["ASKING"])
+                request.attempts_in_doubt += 1
+                try:
+                    await connection.exchange([request.command], replies)
+                except Exception as error:
+                    if is_a(error, "AuthenticationError", "DataError"):
+                        request.attempts_in_doubt -= 1
+                    raise
+        (reply,) = replies
+        if isinstance(reply, Exception):
+            if not is_outage(reply):
+                request.attempts_in_doubt -= 1
+            raise reply
+        return reply
+
+    async def pipeline(self, commands: Sequence[Command], replies: list[Any]) -> None:
+        async with self._connection(0) as connection:
+            await connection.exchange(commands, replies)
 
     async def close(self) -> None:
         self._is_closed = True
         while self._idle:
             await self._idle.pop().close()
 
+    @asynccontextmanager
+    async def _connection(self, block_s: float) -> AsyncIterator[Connection]:
+        """Lends an open connection for a limited time. It is used again only if the block has read all its replies."""
+        connection = self._idle.pop() if self._idle else await self._connect()
+        try:
+            async with answer_within(self._timeout_s + block_s):
+                yield connection
+        except BaseException:
+            await connection.close()
+            raise
+        if not self._is_closed and len(self._idle) < CONNECTIONS_MAX:
+            self._idle.append(connection)
+        else:
+            await connection.close()
+
+    async def _connect(self) -> Connection:
+        async with self._handshakes:
+            if self._is_closed:
+                raise ConnectionError("the node has failed another request")
+            connection = self._connector.connection(self._address, self._timeout_s + BLOCK_MS / 1000)
+            try:
+                async with answer_within(self._timeout_s):
+                    await connection.open()
+            except BaseException:
+                await connection.close()
+                raise
+            return connection
+
 
 class Transport:
     def __init__(self, topology: Topology, timeout_s: float) -> None:
+        self.timeout_s = timeout_s
+        #: By slot: what redirections have taught. The other slots go to the default node.
+        self.routes: dict[int, Address | None] = {}
+        #: By slot: why the last attempt has failed, until one succeeds.
+        self.outages: dict[int, Exception] = {}
         self._topology = topology
-        self._timeout_s = timeout_s
         self._pools: dict[Address | None, Pool] = {}
-        #: What redirections have taught. The other slots go to the default node.
-        self._routes: dict[int, Address] = {}
         self._default: Address | None = None
         self._failed: Address | None = None
         self._locating = asyncio.Lock()
@@ -116,13 +154,15 @@ class Transport:
         failure: Exception = TimeoutError()
         while now() < deadline:
             try:
-                return await self.attempt(request)
+                reply = await self._attempt(request)
+                self.outages.pop(request.slot, None)
+                return reply
             except Exception as error:
                 # Above `maxmemory`, a node refuses even the repeat of a request that it has accepted.
                 is_repeat = request.blocks or request.attempts_in_doubt > 0
                 if not (is_outage(error) or (is_repeat and code_of(error) == "OOM")):
                     raise
-                failure = error
+                failure = self.outages[request.slot] = error
             await asyncio.sleep(RETRY_PAUSE_S)
         raise Unavailable(f"no node served the request in time: {str(failure) or 'timed out'}") from failure
 
@@ -135,26 +175,24 @@ class Transport:
                 raise OutcomeUnknown(f"the commands ran once or not at all: {error}") from error
             raise
 
-    async def attempt(self, request: Request) -> Any:
-        """Sends the request once, and follows its redirections."""
-        slot = slot_of(request.command[1])
-        address = self._routes.get(slot) or await self._default_node()
-        is_asking = False
-        for _ in range(REDIRECTIONS_MAX):
-            try:
-                return await self._send(address, request, is_asking)
-            except exceptions.AskError as redirection:
-                address = self._topology.translate(redirection.node_addr)
-                is_asking = not isinstance(redirection, exceptions.MovedError)
-                if not is_asking:
-                    self._routes[slot] = address
-            except exceptions.ResponseError as error:
-                if code_of(error) == "NOSESSION":
-                    raise SessionEnded("the session has ended") from error
-                if str(error).startswith("unknown command 'CO."):
-                    raise NotCarousel("this package needs Carousel: the server has no CO.* commands") from error
-                raise
-        raise ConnectionError("too many redirections")
+    async def pipeline(self, address: Address | None, commands: Sequence[Command], replies: list[Any]) -> None:
+        """Sends the commands once. See `Connection.exchange`."""
+        async with self._pool(address) as pool:
+            await pool.pipeline(commands, replies)
+
+    async def default_node(self) -> Address | None:
+        self._check_open()
+        async with answer_within(self.timeout_s), self._locating:
+            self._default = self._default or await self._topology.locate(self._failed, self.timeout_s)
+            return self._default
+
+    def target_of(self, redirection: Any) -> Address:
+        return self._topology.translate(redirection.node_addr)
+
+    def avoid(self, address: Address | None) -> None:
+        """Makes the slots without a route look for another node."""
+        self._default = None
+        self._failed = address
 
     async def close(self) -> None:
         self._is_closed = True
@@ -165,23 +203,39 @@ class Transport:
         if self._is_closed:
             raise Closed("the coordinator is closed")
 
-    async def _default_node(self) -> Address | None:
-        self._check_open()
-        async with asyncio.timeout(self._timeout_s), self._locating:
-            self._default = self._default or await self._topology.locate(self._failed)
-            return self._default
+    async def _attempt(self, request: Request) -> Any:
+        """Sends the request once, and follows its redirections."""
+        address = self.routes.get(request.slot) or await self.default_node()
+        code = ""
+        for _ in range(REDIRECTIONS_MAX):
+            try:
+                async with self._pool(address) as pool:
+                    return await pool.send(request, is_asking=code == "ASK")
+            except Exception as error:
+                code = code_of(error)
+                if code == "NOSESSION":
+                    raise SessionEnded("the session has ended") from error
+                if str(error).startswith("unknown command 'CO."):
+                    raise NotCarousel("this package needs Carousel: the server has no CO.* commands") from error
+                if code not in ("MOVED", "ASK"):
+                    raise
+                address = self.target_of(error)
+                if code == "MOVED":
+                    self.routes[request.slot] = address
+        raise ConnectionError("too many redirections")
 
-    async def _send(self, address: Address | None, request: Request, is_asking: bool) -> Any:
+    @asynccontextmanager
+    async def _pool(self, address: Address | None) -> AsyncIterator[Pool]:
+        """After an outage in the block, the node's connections and routes are dropped."""
         self._check_open()
         if address not in self._pools:
-            self._pools[address] = Pool(self._topology, address, self._timeout_s)
+            self._pools[address] = Pool(self._topology, address, self.timeout_s)
         pool = self._pools[address]
         try:
-            return await pool.send(request, is_asking)
+            yield pool
         except Exception as error:
             if is_outage(error) and self._pools.get(address) is pool:
-                self._routes = {slot: node for slot, node in self._routes.items() if node != address}
-                self._default = None
-                self._failed = address
+                self.routes = {slot: node for slot, node in self.routes.items() if node != address}
+                self.avoid(address)
                 await self._pools.pop(address).close()
             raise

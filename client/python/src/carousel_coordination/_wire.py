@@ -4,22 +4,24 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from redis import exceptions
 from redis.crc import key_slot
 
 from ._errors import CommandFailed, CoordinationError
+from ._libraries import is_a
 
 Key = str | bytes
 Argument = str | bytes | int | float
 #: A command's name and its arguments, such as `["SET", "key", 1]`.
 Command = Sequence[Argument]
 
-#: redis-py removes the code from the text of these errors.
-CODES: dict[type[Exception], str] = {
-    exceptions.ClusterDownError: "CLUSTERDOWN",
-    exceptions.MasterDownError: "MASTERDOWN",
-    exceptions.OutOfMemoryError: "OOM",
-    exceptions.TryAgainError: "TRYAGAIN",
+#: The libraries remove the code from the text of these errors. A subclass precedes its base.
+CODES = {
+    "MasterDownError": "MASTERDOWN",
+    "ClusterDownError": "CLUSTERDOWN",
+    "MovedError": "MOVED",
+    "AskError": "ASK",
+    "OutOfMemoryError": "OOM",
+    "TryAgainError": "TRYAGAIN",
 }
 
 
@@ -32,11 +34,18 @@ class Holder:
 
 
 def code_of(error: Exception) -> str:
-    return CODES.get(type(error)) or str(error).partition(" ")[0]
+    """The first word of an error reply, or the empty string for any other error."""
+    if not is_a(error, "ResponseError"):
+        return ""
+    return next((code for name, code in CODES.items() if is_a(error, name)), str(error).partition(" ")[0])
+
+
+def encode(key: Argument) -> bytes:
+    return key if isinstance(key, bytes) else str(key).encode()
 
 
 def slot_of(key: Argument) -> int:
-    return key_slot(key if isinstance(key, bytes) else str(key).encode())
+    return key_slot(encode(key))
 
 
 def text(value: str | bytes) -> str:
@@ -69,11 +78,8 @@ def batch_replies(replies: list[Any]) -> list[Any]:
     return replies
 
 
-def parse_holders(rows: list[Any]) -> list[Holder]:
-    """The holders in the rows of a `CO.GET`."""
-    if not rows:
-        return []
-    name, _version, _created, _owner, value, *_ = rows[0]
+def parse_holders(name: Key, value: Any) -> list[Holder]:
+    """The holders in the value that `CO.GET` shows for a key."""
     if not isinstance(value, list):
         raise CoordinationError(f"the key {text(name)!r} is not a lock")
     return [Holder(token, None if label is None else text(label)) for token, _session, _mode, label, *_ in value]

@@ -1,18 +1,20 @@
 """The coordinator for asyncio."""
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator
+from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from typing import Any, Self
-from weakref import WeakValueDictionary
+from weakref import WeakSet, WeakValueDictionary
 
-from redis import ResponseError
-
-from ._errors import Closed, LockLost, LockTimeout, SessionEnded
-from ._lock import Lock
+from ._discovery import Instance, Registration, instances_of, prefix_of
+from ._errors import Closed, LockLost, LockTimeout, SessionEnded, VersionConflict
+from ._heartbeats import Heartbeats
+from ._libraries import Client
+from ._lock import Lock, QueueEntry
 from ._session import Session, Timing
-from ._topology import Client, topology_of
-from ._transport import REQUEST_TIMEOUT_S, Request, Transport
+from ._topology import topology_of
+from ._transport import REQUEST_TIMEOUT_S, Transport
+from ._values import UNTRACKED, Entry, Rows, Scope, distinct, entries_of, entry_of
 from ._wire import (
     Argument,
     Command,
@@ -20,13 +22,23 @@ from ._wire import (
     Key,
     batch_clauses,
     batch_replies,
-    code_of,
+    encode,
     lock_options,
     parse_holders,
     slot_of,
 )
 
-__all__ = ["Coordinator", "Lock"]
+__all__ = ["Coordinator", "Lock", "Registration"]
+
+
+def holders_of(rows: Rows) -> list[Holder]:
+    return [holder for name, row in rows.items() for holder in parse_holders(name, row.value)]
+
+
+def version_clauses(key: Key, version: int | None) -> Command:
+    if version is not None and version < 0:
+        raise ValueError(f"the key {key!r} has no version until put() or update() has written it")
+    return [] if version is None else ["IF", key, "VERSION", version]
 
 
 class Coordinator:
@@ -39,9 +51,12 @@ class Coordinator:
         self._timing = Timing(ttl, ttl / 10 if margin is None else margin, retry_for)
         topology = topology_of(client)
         self._requests = Transport(topology, REQUEST_TIMEOUT_S)
-        self._heartbeats = Transport(topology, min(ttl / 5, REQUEST_TIMEOUT_S))
-        # An open session is kept alive by its own tasks.
-        self._sessions: WeakValueDictionary[int, Session] = WeakValueDictionary()
+        self._heartbeats = Heartbeats(self._timing, Transport(topology, min(ttl / 5, REQUEST_TIMEOUT_S)))
+        # An open session is kept alive by the heartbeats, and it keeps its lock entries alive.
+        self._sessions: WeakSet[Session] = WeakSet()
+        self._sessions_by_slot: WeakValueDictionary[int, Session] = WeakValueDictionary()
+        self._reentrant: WeakValueDictionary[tuple[object, bytes], QueueEntry] = WeakValueDictionary()
+        self._registrations: set[Registration] = set()
         self._is_closed = False
 
     @asynccontextmanager
@@ -53,18 +68,37 @@ class Coordinator:
         shared: bool = False,
         permits: int | None = None,
         label: str | None = None,
+        reentrant: bool = False,
     ) -> AsyncIterator[Lock]:
         """Waits for the lock, and holds it during the block. A cancelled task leaves the queue.
 
         Raises `LockTimeout` after `timeout` seconds; 0 only tries. Raises `LockLost` after a block that lost the lock.
+        With `reentrant`, the task that holds the lock in that way gets it again.
         """
-        lock = await self._acquire(name, lock_options(shared, permits, label), timeout)
+        lock = await self.acquire(
+            name, timeout=timeout, shared=shared, permits=permits, label=label, reentrant=reentrant
+        )
         try:
             yield lock
-        finally:
-            was_held = await lock._release()
-        if not was_held:
-            raise LockLost(f"the lock {name!r} was lost before the end of the block")
+        except BaseException:
+            with suppress(LockLost):
+                await lock.release()
+            raise
+        await lock.release()
+
+    async def acquire(
+        self,
+        name: Key,
+        *,
+        timeout: float | None = None,
+        shared: bool = False,
+        permits: int | None = None,
+        label: str | None = None,
+        reentrant: bool = False,
+    ) -> Lock:
+        """As `lock`, but the lock is held until its `release()`."""
+        owner = asyncio.current_task() if reentrant else None
+        return await self._acquire(name, lock_options(shared, permits, label), timeout, owner)
 
     def campaign(self, name: Key, label: str, *, timeout: float | None = None) -> AbstractAsyncContextManager[Lock]:
         """Waits to be elected, and leads during the block. Others see `label`, such as this process's address."""
@@ -76,42 +110,87 @@ class Coordinator:
 
     async def holders(self, name: Key) -> list[Holder]:
         """The current holders of a lock, without its waiters."""
-        _, rows = await self._requests.call(Request(["CO.GET", name]), self._timing.deadline())
-        return parse_holders(rows)
+        return holders_of(await Scope(self._requests, name).read(self._timing.deadline()))
 
     async def watch(self, name: Key) -> AsyncGenerator[list[Holder], None]:
         """Yields the holders now, and again when they differ. It may skip a state that lasts only briefly."""
-        read = Request(["CO.GET", name])
-        cursor, rows = await self._requests.call(read, self._timing.deadline())
-        known = None
-        while True:
-            if (holders := parse_holders(rows)) != known:
-                known = holders
-                yield list(holders)
-            try:
-                events = None
-                while not events:
-                    cursor, events = await self._requests.call(Request(["CO.WATCH", name, cursor], blocks=True))
-            except ResponseError as error:
-                if code_of(error) != "COMPACTED":
-                    raise
-            cursor, rows = await self._requests.call(read)
+        states = Scope(self._requests, name).follow(self._timing.deadline())
+        async for holders in distinct(holders_of(rows) async for rows in states):
+            yield holders
 
     async def once(self, *commands: Command) -> list[Any]:
         """Runs the commands atomically and exactly once, also through a failover. Returns their replies."""
         clauses = batch_clauses(commands)
-        key = commands[0][1]
-        deadline = self._timing.deadline()
+        return batch_replies((await self._execute(commands[0][1], clauses))[2])
+
+    async def get(self, key: Key) -> Entry | None:
+        """A configuration value with its version, or `None` if the key is absent."""
+        return entry_of(await Scope(self._requests, key).read(self._timing.deadline()))
+
+    async def put(self, key: Key, value: Argument, *, if_version: int | None = None) -> int:
+        """Writes a configuration value exactly once, and returns its version.
+
+        With `if_version`, raises `VersionConflict` unless the key has that version. An absent key has version 0.
+        """
+        (_, version, _) = await self._write(key, if_version, ["CO.PUT", key, "VALUE", value])
+        return int(version)
+
+    async def update(self, key: Key, change: Callable[[Any], Argument]) -> int:
+        """Writes `change(value)`, and returns the version. Calls `change` again if another client wrote in between."""
         while True:
-            with suppress(SessionEnded):
-                reply = await self._session(key).execute(key, clauses, deadline)
-                return batch_replies(reply[2])
+            value, version = await self._read_for_update(key)
+            changed = change(value)
+            with suppress(VersionConflict):
+                return await self.put(key, changed, if_version=version)
+
+    async def delete(self, key: Key, *, if_version: int | None = None) -> bool:
+        """Deletes a configuration value, and returns whether it existed. `if_version` is as for `put`."""
+        return bool(await self._write(key, if_version, ["DEL", key]))
+
+    async def watch_value(self, key: Key) -> AsyncGenerator[Entry | None, None]:
+        """Yields the value now, and again when it differs. It may skip a value, but never the last one."""
+        states = Scope(self._requests, key).follow(self._timing.deadline(), sees_plain_writes=True)
+        async for entry in distinct(entry_of(rows) async for rows in states):
+            yield entry
+
+    async def get_prefix(self, prefix: Key) -> dict[str, Entry]:
+        """The values that `put` has written under a prefix, by key. It needs a hash tag, as in `{app}flags/`."""
+        return entries_of(await Scope(self._requests, prefix, is_prefix=True).read(self._timing.deadline()))
+
+    async def watch_prefix(self, prefix: Key) -> AsyncGenerator[dict[str, Entry], None]:
+        """Yields the result of `get_prefix` now, and again when it differs."""
+        states = Scope(self._requests, prefix, is_prefix=True).follow(self._timing.deadline())
+        async for entries in distinct(entries_of(rows) async for rows in states):
+            yield entries
+
+    @asynccontextmanager
+    async def register(self, service: str, instance_id: str, value: Argument) -> AsyncIterator[Registration]:
+        """Lists an instance of a service during the block. It replaces an instance with the same id."""
+        registration = await self._register(service, instance_id, value)
+        try:
+            yield registration
+        finally:
+            await self._deregister(registration)
+
+    async def instances(self, service: str) -> list[Instance]:
+        """The live instances of a service, the longest-standing first."""
+        prefix = prefix_of(service)
+        return instances_of(prefix, await Scope(self._requests, prefix, is_prefix=True).read(self._timing.deadline()))
+
+    async def watch_instances(self, service: str) -> AsyncGenerator[list[Instance], None]:
+        """Yields the instances now, and again when they differ."""
+        prefix = prefix_of(service)
+        states = Scope(self._requests, prefix, is_prefix=True).follow(self._timing.deadline())
+        async for instances in distinct(instances_of(prefix, rows) async for rows in states):
+            yield instances
 
     async def aclose(self) -> None:
-        """Releases all locks and closes the coordinator's connections. The user's client stays open."""
+        """Ends all locks and registrations, and closes the coordinator's connections. The user's client stays open."""
         self._is_closed = True
         try:
-            await asyncio.gather(*(session.close() for session in self._sessions.values()))
+            await asyncio.gather(
+                *map(self._deregister, list(self._registrations)), *(session.close() for session in self._sessions)
+            )
         finally:
             await self._requests.close()
             await self._heartbeats.close()
@@ -122,28 +201,87 @@ class Coordinator:
     async def __aexit__(self, *_: object) -> None:
         await self.aclose()
 
-    async def _acquire(self, name: Key, options: Command, timeout: float | None) -> Lock:
+    async def _acquire(self, name: Key, options: Command, timeout: float | None, owner: object) -> Lock:
+        """`owner` is the task or thread that may enter the lock again, or `None`."""
         if timeout is not None and not timeout >= 0:
             raise ValueError(f"timeout must be None or at least 0 seconds, not {timeout}")
+        if owner is None:
+            return Lock(await self._wait_for_grant(name, options, timeout))
+        entry = self._reentrant.get((owner, encode(name)))
+        if entry is None or not entry.holders:
+            entry = self._reentrant[owner, encode(name)] = await self._wait_for_grant(name, options, timeout)
+        elif entry.options != options:
+            raise ValueError(f"the lock {name!r} is already held with another mode or label")
+        elif not entry.is_held:
+            raise LockLost(f"the lock {name!r} was lost, so it cannot be entered again")
+        return Lock(entry)
+
+    async def _wait_for_grant(self, name: Key, options: Command, timeout: float | None) -> QueueEntry:
         try:
             async with asyncio.timeout(timeout or None):
                 while True:
+                    entry = QueueEntry(self._session(name), name, options)
                     # A waiter whose session ends has held nothing, so it can join the queue again.
                     with suppress(SessionEnded):
-                        lock = Lock(self._session(name), name)
-                        await lock._acquire(options, waits=timeout != 0)
-                        return lock
+                        await entry.acquire(waits=timeout != 0)
+                        return entry
         except LockTimeout:
             raise
         except TimeoutError:
-            raise LockTimeout(f"the lock {name!r} was not granted within {timeout} s") from None
+            cause = self._requests.outages.get(slot_of(name)) or entry.session.heartbeat_failure
+            if not cause and not entry.was_accepted:
+                cause = TimeoutError("the server has not answered")
+            why = f"the lock {name!r} was not granted within {timeout} s"
+            raise LockTimeout(f"{why}: {cause}" if cause else why) from cause
+
+    async def _execute(self, key: Argument, clauses: Command) -> Any:
+        deadline = self._timing.deadline()
+        while True:
+            with suppress(SessionEnded):
+                return await self._session(key).execute(key, clauses, deadline)
+
+    async def _write(self, key: Key, version: int | None, command: Command) -> Any:
+        reply = await self._execute(key, [*version_clauses(key, version), *batch_clauses([command])])
+        if not reply[0]:
+            raise VersionConflict(f"the key {key!r} does not have version {version}; nothing was written")
+        (result,) = reply[2]
+        if isinstance(result, Exception):
+            raise result
+        return result
+
+    async def _read_for_update(self, key: Key) -> tuple[Any, int]:
+        while (entry := await self.get(key)) and entry.version == UNTRACKED:
+            # This gives the key a version. It fails if the key has just been deleted, which the next read shows.
+            reply = await self._execute(key, batch_clauses([["CO.PUT", key]]))
+            if isinstance(reply[2][0], Exception) and await self.get(key) == entry:
+                raise reply[2][0]
+        return (entry.value, entry.version) if entry else (None, 0)
+
+    async def _register(self, service: str, instance_id: str, value: Argument) -> Registration:
+        key = f"{prefix_of(service)}{instance_id}"
+        registration = Registration(key, value, Scope(self._requests, key), lambda: self._new_session(key))
+        self._registrations.add(registration)
+        try:
+            await registration._start()
+        except BaseException:
+            await self._deregister(registration)
+            raise
+        return registration
+
+    async def _deregister(self, registration: Registration) -> None:
+        self._registrations.discard(registration)
+        await registration._close()
 
     def _session(self, key: Argument) -> Session:
         """One session per slot of the name, also in an unsharded database, which may be sharded later."""
+        session = self._sessions_by_slot.get(slot_of(key))
+        if session is None or session.has_ended or self._is_closed:
+            session = self._sessions_by_slot[slot_of(key)] = self._new_session(key)
+        return session
+
+    def _new_session(self, key: Argument) -> Session:
         if self._is_closed:
             raise Closed("the coordinator is closed")
-        slot = slot_of(key)
-        session = self._sessions.get(slot)
-        if session is None or session.has_ended:
-            session = self._sessions[slot] = Session(key, self._timing, self._requests, self._heartbeats)
+        session = Session(key, self._timing, self._requests, self._heartbeats.add)
+        self._sessions.add(session)
         return session

@@ -1,12 +1,19 @@
-import { ClosedError, codeOf, LockLostError, SessionEndedError } from "./errors.js";
+import { type Instance, instancesOf, Membership, prefixOf, type Registration } from "./discovery.js";
+import { ClosedError, LockLostError, LockTimeoutError, messageOf, SessionEndedError, VersionConflictError } from "./errors.js";
+import { Heartbeats } from "./heartbeats.js";
 import { type Ioredis, ioredisTopology } from "./ioredis.js";
-import { type Lock, LockEntry, type LockOptions, type WaitOptions } from "./lock.js";
+import { type Lock, lockArguments, LockEntry, type LockOptions, type WaitOptions, type WithLockOptions } from "./lock.js";
 import { type NodeRedis, nodeRedisTopology } from "./node-redis.js";
+import { Entered, Reentrancy } from "./reentrancy.js";
 import { Session, type SessionConfig } from "./session.js";
 import type { Topology } from "./topology.js";
-import { Request, REQUEST_TIMEOUT_MS, Transport } from "./transport.js";
+import { REQUEST_TIMEOUT_MS, Transport } from "./transport.js";
+import { distinct, entriesOf, type Entry, entryOf, type Rows, Scope, UNTRACKED, type WriteOptions } from "./values.js";
 import { batchClauses, batchReplies, parseHolders, slotOf } from "./wire.js";
-import type { Argument, Command, GetReply, Holder, Key } from "./wire.js";
+import type { Argument, BatchReply, Command, Holder, Key } from "./wire.js";
+
+/** The longest delay of a timer. */
+const TIMEOUT_MS_MAX = 2 ** 31 - 1;
 
 /** `Redis` or `Cluster` of ioredis, or the result of node-redis's `createClient`, `createSentinel` or `createCluster`. */
 export type RedisClient = { duplicate: unknown } | { getMasterNode: unknown };
@@ -27,14 +34,36 @@ function topologyOf(client: object): Topology {
     return "isCluster" in client ? ioredisTopology(client as Ioredis) : nodeRedisTopology(client as NodeRedis);
 }
 
+function holdersOf(rows: Rows): Holder[] {
+    return [...rows].flatMap(([name, { value }]) => parseHolders(name, value));
+}
+
+/** Runs `work` with a lock, and then `leave`. The work's own error takes precedence over a lost lock. */
+async function holding<T>(lock: Lock, work: (lock: Lock) => T | Promise<T>, leave: () => Promise<void>): Promise<T> {
+    let result: T;
+    try {
+        result = await work(lock);
+    } catch (error) {
+        await leave().catch(() => {});
+        // Node's own functions wrap a signal's reason in an AbortError.
+        const wasAborted = error instanceof Error && error.name === "AbortError" && lock.signal.aborted;
+        throw wasAborted && error.cause === lock.signal.reason ? error.cause : error;
+    }
+    await leave();
+    return result;
+}
+
 /**
- * Takes locks and runs exactly-once requests, on connections of its own with the settings of `client`.
+ * Locks, configuration, discovery and exactly-once requests, on connections of its own with the settings of `client`.
  *
  * The heartbeats run on the event loop, so code that blocks it for more than half of the ttl can lose its locks.
  */
 export class Coordinator implements AsyncDisposable {
     readonly #config: SessionConfig;
     readonly #sessions = new Map<number, Session>();
+    readonly #heartbeats: Heartbeats;
+    readonly #registrations = new Set<Membership>();
+    readonly #reentrancy = new Reentrancy();
     #closing?: Promise<void>;
 
     constructor(client: RedisClient, options: CoordinatorOptions = {}) {
@@ -46,32 +75,30 @@ export class Coordinator implements AsyncDisposable {
         if (!(marginMs >= 0 && marginMs <= ttlMs / 2)) throw new RangeError("marginMs must be from 0 to half of ttlMs");
         if (!(retryForMs > 0)) throw new RangeError("retryForMs must be above 0");
         const topology = topologyOf(client);
+        this.#heartbeats = new Heartbeats(ttlMs, new Transport(topology, Math.min(ttlMs / 5, REQUEST_TIMEOUT_MS)));
         this.#config = {
             ttlMs,
             marginMs,
             requests: new Transport(topology, REQUEST_TIMEOUT_MS),
-            heartbeats: new Transport(topology, Math.min(ttlMs / 5, REQUEST_TIMEOUT_MS)),
+            onOpen: (session) => this.#heartbeats.add(session),
             deadline: () => performance.now() + retryForMs,
         };
     }
 
     /** Holds the lock while `work` runs, and returns its result. Throws `LockLostError` if the lock was lost meanwhile. */
-    async withLock<T>(name: Key, work: (lock: Lock) => T | Promise<T>, options?: LockOptions): Promise<T> {
-        const lock = await this.lock(name, options);
-        let result: T;
-        try {
-            result = await work(lock);
-        } catch (error) {
-            await lock.release().catch(() => {});
-            // Node's own functions wrap a signal's reason in an AbortError.
-            const wasAborted = error instanceof Error && error.name === "AbortError" && error.cause === lock.signal.reason;
-            throw wasAborted ? error.cause : error;
+    async withLock<T>(name: Key, work: (lock: Lock) => T | Promise<T>, options: WithLockOptions = {}): Promise<T> {
+        if (!options.reentrant) {
+            const lock = await this.lock(name, options);
+            return holding(lock, work, () => lock.release());
         }
-        await lock.release();
-        return result;
+        const mode = lockArguments(options);
+        const enclosing = this.#reentrancy.find(name);
+        enclosing?.enter(mode);
+        const entered = enclosing ?? new Entered(await this.lock(name, options), mode);
+        return this.#reentrancy.within(entered, () => holding(entered.lock, work, () => entered.leave()));
     }
 
-    /** Waits for the lock. Waiters are served in order, and an aborted one leaves the queue. It is not reentrant. */
+    /** Waits for the lock. Waiters are served in order, and an aborted one leaves the queue. */
     async lock(name: Key, options: LockOptions = {}): Promise<Lock> {
         const lock = await this.#acquire(name, options, true);
         if (!lock) throw new LockLostError(`another client has removed this waiter from the queue of "${name}"`);
@@ -95,39 +122,108 @@ export class Coordinator implements AsyncDisposable {
 
     /** The current holders of a lock, without its waiters. */
     async holders(name: Key): Promise<Holder[]> {
-        const { requests, deadline } = this.#config;
-        return parseHolders(await requests.call(new Request(["CO.GET", name]), { deadline: deadline() }));
+        return holdersOf(await this.#read(name, false));
     }
 
     /** Yields the holders now, and again when they differ. It may skip a state that lasts only briefly. */
     async *watch(name: Key, { signal }: WaitOptions = {}): AsyncGenerator<Holder[], never> {
         const { requests, deadline } = this.#config;
-        const read = new Request(["CO.GET", name]);
-        let reply = await requests.call<GetReply>(read, { deadline: deadline(), signal });
-        let knownTokens: string | undefined;
-        for (;;) {
-            const holders = parseHolders(reply);
-            const tokens = holders.map(({ token }) => token).join();
-            if (tokens !== knownTokens) yield holders;
-            knownTokens = tokens;
-            await this.#waitForChange(name, reply[0], signal);
-            reply = await requests.call(read, { signal });
-        }
+        return yield* distinct(new Scope(requests, name).follow({ deadline: deadline(), signal }), holdersOf);
     }
 
     /** Runs the commands atomically and exactly once, also through a failover. Returns their replies. */
     async once(...commands: Command[]): Promise<unknown[]> {
         const clauses = batchClauses(commands);
-        const key = commands[0][1];
-        const deadline = this.#config.deadline();
-        return batchReplies(await this.#inSession(key, (session) => session.exec(key, clauses, deadline)));
+        return batchReplies(await this.#exec(commands[0][1], clauses));
     }
 
-    /** Releases all locks and closes the coordinator's connections. The user's client stays open. */
+    /** A configuration value with its version, or `null` if the key is absent. */
+    async get(key: Key): Promise<Entry | null> {
+        return entryOf(await this.#read(key, false));
+    }
+
+    /** Writes a configuration value exactly once, and returns its version. */
+    async put(key: Key, value: Argument, options: WriteOptions = {}): Promise<number> {
+        const [, version] = (await this.#write(key, ["CO.PUT", key, "VALUE", value], options)) as number[];
+        return version;
+    }
+
+    /** Writes `change(value)`, and returns the version. Calls `change` again if another client wrote in between. */
+    async update(key: Key, change: (value: string | null) => Argument | Promise<Argument>): Promise<number> {
+        for (;;) {
+            const entry = await this.get(key);
+            if (entry?.version === UNTRACKED) {
+                // This gives the key a version. It fails if the key has just been deleted.
+                const [, , [reply]] = await this.#exec(key, batchClauses([["CO.PUT", key]]));
+                if (reply instanceof Error && (await this.get(key))?.value === entry.value) throw reply;
+                continue;
+            }
+            const changed = await change(entry?.value ?? null);
+            try {
+                return await this.put(key, changed, { ifVersion: entry?.version ?? 0 });
+            } catch (error) {
+                if (!(error instanceof VersionConflictError)) throw error;
+            }
+        }
+    }
+
+    /** Deletes a configuration value, and returns whether it existed. */
+    async delete(key: Key, options: WriteOptions = {}): Promise<boolean> {
+        return (await this.#write(key, ["DEL", key], options)) === 1;
+    }
+
+    /** Yields the value now, and again when it differs. It may skip a value, but never the last one. */
+    async *watchValue(key: Key, { signal }: WaitOptions = {}): AsyncGenerator<Entry | null, never> {
+        const { requests, deadline } = this.#config;
+        const states = new Scope(requests, key).follow({ deadline: deadline(), signal }, { seesPlainWrites: true });
+        return yield* distinct(states, entryOf);
+    }
+
+    /** The values that `put` has written under a prefix, by key. It needs a hash tag, as in `{app}flags/`. */
+    async getPrefix(prefix: Key): Promise<Map<string, Entry>> {
+        return entriesOf(await this.#read(prefix, true));
+    }
+
+    /** Yields the result of `getPrefix` now, and again when it differs. */
+    async *watchPrefix(prefix: Key, { signal }: WaitOptions = {}): AsyncGenerator<Map<string, Entry>, never> {
+        return yield* distinct(this.#followPrefix(prefix, signal), entriesOf);
+    }
+
+    /** Lists an instance of a service until the registration is closed. It replaces an instance with the same id. */
+    async register(service: string, id: string, value: Argument): Promise<Registration> {
+        const key = `${prefixOf(service)}${id}`;
+        if (this.#closing) throw new ClosedError("the coordinator is closed");
+        const membership = new Membership(key, () => new Session(key, this.#config, () => {}));
+        this.#registrations.add(membership);
+        membership.signal.addEventListener("abort", () => this.#registrations.delete(membership));
+        try {
+            await membership.update(value);
+        } catch (error) {
+            await membership.close();
+            throw error;
+        }
+        void membership.keep(new Scope(this.#config.requests, key));
+        return membership;
+    }
+
+    /** The live instances of a service, the longest-standing first. */
+    async instances(service: string): Promise<Instance[]> {
+        const prefix = prefixOf(service);
+        return instancesOf(prefix, await this.#read(prefix, true));
+    }
+
+    /** Yields the instances now, and again when they differ. */
+    async *watchInstances(service: string, { signal }: WaitOptions = {}): AsyncGenerator<Instance[], never> {
+        const prefix = prefixOf(service);
+        return yield* distinct(this.#followPrefix(prefix, signal), (rows) => instancesOf(prefix, rows));
+    }
+
+    /** Ends all locks and registrations, and closes the coordinator's connections. The user's client stays open. */
     close(): Promise<void> {
-        this.#closing ??= Promise.all([...this.#sessions.values()].map((session) => session.close())).then(() => {
+        const closeAll = () => [...this.#registrations, ...this.#sessions.values()].map((each) => each.close());
+        this.#closing ??= Promise.all(closeAll()).then(() => {
             this.#config.requests.close();
-            this.#config.heartbeats.close();
+            this.#heartbeats.close();
         });
         return this.#closing;
     }
@@ -136,23 +232,53 @@ export class Coordinator implements AsyncDisposable {
         return this.close();
     }
 
-    #acquire(name: Key, options: LockOptions, waits: boolean): Promise<Lock | null> {
-        return this.#inSession(name, async (session) => {
-            const entry = new LockEntry(session, name);
-            return (await entry.acquire(options, waits)) ? entry : null;
-        });
+    async #acquire(name: Key, options: LockOptions, waits: boolean): Promise<Lock | null> {
+        const { timeoutMs } = options;
+        if (timeoutMs !== undefined && !(timeoutMs > 0 && timeoutMs <= TIMEOUT_MS_MAX)) {
+            throw new RangeError(`timeoutMs must be from 1 to ${TIMEOUT_MS_MAX}; tryLock does not wait`);
+        }
+        let attempt: { entry: LockEntry; session: Session };
+        const timeout = new AbortController();
+        const giveUp = () => {
+            const { entry, session } = attempt;
+            const silence = entry.wasAccepted ? undefined : new Error("the server has not answered");
+            const cause = this.#config.requests.outages.get(session.slot) ?? session.heartbeatFailure ?? silence;
+            const why = `the lock "${name}" was not granted within ${timeoutMs} ms`;
+            timeout.abort(cause ? new LockTimeoutError(`${why}: ${messageOf(cause)}`, { cause }) : new LockTimeoutError(why));
+        };
+        const timer = timeoutMs === undefined ? undefined : setTimeout(giveUp, timeoutMs);
+        const signal = timer ? AbortSignal.any([timeout.signal, options.signal ?? []].flat()) : options.signal;
+        try {
+            return await this.#inSession(name, async (session) => {
+                const entry = new LockEntry(session, name);
+                attempt = { entry, session };
+                return (await entry.acquire({ ...options, signal }, waits)) ? entry : null;
+            });
+        } finally {
+            clearTimeout(timer);
+        }
     }
 
-    async #waitForChange(name: Key, cursor: number, signal: AbortSignal | undefined): Promise<void> {
-        try {
-            let events: unknown[] = [];
-            while (events.length === 0) {
-                const request = new Request(["CO.WATCH", name, cursor], { blocks: true });
-                [cursor, events] = await this.#config.requests.call<[number, unknown[]]>(request, { signal });
-            }
-        } catch (error) {
-            if (codeOf(error) !== "COMPACTED") throw error;
-        }
+    #read(key: Key, isPrefix: boolean): Promise<Rows> {
+        return new Scope(this.#config.requests, key, { isPrefix }).read({ deadline: this.#config.deadline() });
+    }
+
+    #followPrefix(prefix: Key, signal: AbortSignal | undefined): AsyncGenerator<Rows, never> {
+        return new Scope(this.#config.requests, prefix, { isPrefix: true }).follow({ deadline: this.#config.deadline(), signal });
+    }
+
+    #exec(key: Argument, clauses: Command): Promise<BatchReply> {
+        const deadline = this.#config.deadline();
+        return this.#inSession(key, (session) => session.exec(key, clauses, deadline));
+    }
+
+    async #write(key: Key, command: Command, { ifVersion }: WriteOptions): Promise<unknown> {
+        if (ifVersion === UNTRACKED) throw new RangeError(`the key "${key}" has no version until put or update has written it`);
+        const condition = ifVersion === undefined ? [] : ["IF", key, "VERSION", ifVersion];
+        const [hasRun, , replies] = await this.#exec(key, [...condition, ...batchClauses([command])]);
+        if (!hasRun) throw new VersionConflictError(`the key "${key}" does not have version ${ifVersion}; nothing was written`);
+        if (replies[0] instanceof Error) throw replies[0];
+        return replies[0];
     }
 
     /** There is one session per slot of the name, also in an unsharded database, which may be sharded later. */

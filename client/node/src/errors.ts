@@ -8,6 +8,12 @@ export class CoordinationError extends Error {
 /** The lock may have another holder. A fenced write that throws this has written nothing. */
 export class LockLostError extends CoordinationError {}
 
+/** The lock was not granted within `timeoutMs`. If the server was unreachable, `cause` says why. */
+export class LockTimeoutError extends CoordinationError {}
+
+/** The key does not have the version that the write requires. Nothing was written. */
+export class VersionConflictError extends CoordinationError {}
+
 /** No node served the request in time. Its commands did not run. */
 export class UnavailableError extends CoordinationError {}
 

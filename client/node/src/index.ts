@@ -1,4 +1,4 @@
-// Locks, elections, fenced writes and exactly-once requests for Carousel, on top of ioredis or node-redis.
+// Locks, elections, watched configuration and service discovery for Carousel, on top of ioredis or node-redis.
 
 export { Coordinator, type CoordinatorOptions, type RedisClient } from "./coordinator.js";
 export {
@@ -6,9 +6,13 @@ export {
     CommandFailedError,
     CoordinationError,
     LockLostError,
+    LockTimeoutError,
     NotCarouselError,
     OutcomeUnknownError,
     UnavailableError,
+    VersionConflictError,
 } from "./errors.js";
-export type { Lock, LockOptions, WaitOptions } from "./lock.js";
+export type { Instance, Registration } from "./discovery.js";
+export type { Lock, LockOptions, WaitOptions, WithLockOptions } from "./lock.js";
+export type { Entry, WriteOptions } from "./values.js";
 export type { Command, Holder, Key } from "./wire.js";

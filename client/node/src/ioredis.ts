@@ -1,11 +1,15 @@
 // The topologies of ioredis. The interfaces list what is used of it, so that the package need not import it.
 
+import { Names } from "./names.js";
 import { addressOf, endpointOf, KnownNodes, mapped, refuseKeyPrefix } from "./topology.js";
 import type { AddressMap, Connection, Endpoint, Topology } from "./topology.js";
 import { within } from "./waiting.js";
 import type { Key } from "./wire.js";
 
 interface Options extends Endpoint {
+    family?: number;
+    path?: string;
+    Connector?: unknown;
     keyPrefix?: string;
     natMap?: AddressMap;
     tls?: object;
@@ -20,6 +24,7 @@ interface Options extends Endpoint {
 interface Redis {
     isCluster: false;
     options: Options;
+    stream?: { cork?(): void; uncork?(): void };
     duplicate(overrides: object): Redis;
     on(event: "error", listener: (error: Error) => void): void;
     connect(): Promise<void>;
@@ -54,8 +59,8 @@ const OWN_OPTIONS = {
     readOnly: false,
 };
 
-function connectionLike(template: Redis, overrides: object | undefined): Connection {
-    const client = template.duplicate({ ...OWN_OPTIONS, ...overrides });
+function connectionWith(client: Redis): Connection {
+    const call = (command: Key[]) => client.call(command[0], command.slice(1));
     return {
         open: () =>
             new Promise((resolve, reject) => {
@@ -63,12 +68,29 @@ function connectionLike(template: Redis, overrides: object | undefined): Connect
                 client.on("error", reject);
                 client.connect().then(resolve, reject);
             }),
-        call: (command) => client.call(command[0], command.slice(1)),
+        call,
+        pipeline(commands) {
+            // The library's own pipelines give no reply until they have all.
+            client.stream?.cork?.();
+            const replies = commands.map(call);
+            client.stream?.uncork?.();
+            return replies;
+        },
         close: () => client.disconnect(),
     };
 }
 
-function sentinelTopology(client: Redis, sentinels: Partial<Endpoint>[]): Topology {
+function connectionLike(template: Redis, names: Names, overrides: object | undefined): Connection {
+    const own = { ...OWN_OPTIONS, ...overrides };
+    const { tls, Connector, ...target } = { ...template.options, ...own };
+    if (Connector) return connectionWith(template.duplicate(own));
+    return names.connection(target, (resolved) => {
+        const direct = resolved && { host: resolved.address, tls: tls && { servername: resolved.servername, ...tls } };
+        return connectionWith(template.duplicate({ ...own, ...direct }));
+    });
+}
+
+function sentinelTopology(client: Redis, sentinels: Partial<Endpoint>[], names: Names): Topology {
     const { options } = client;
     const login = { username: options.sentinelUsername, password: options.sentinelPassword, tls: options.sentinelTLS };
     const tls = options.enableTLSForSentinelMode ? options.tls : undefined;
@@ -83,18 +105,18 @@ function sentinelTopology(client: Redis, sentinels: Partial<Endpoint>[]): Topolo
     return {
         async locate(_failed, timeoutMs) {
             // All are asked at once, because a hung node's Sentinel hangs too.
-            const all = sentinels.map((endpoint) => connectionLike(client, { port: 26379, ...endpoint, ...login, db: 0 }));
+            const all = sentinels.map((node) => connectionLike(client, names, { port: 26379, ...node, ...login, db: 0 }));
             try {
                 return await within(timeoutMs, Promise.any(all.map(ask)));
             } finally {
                 for (const sentinel of all) sentinel.close();
             }
         },
-        connection: (address) => connectionLike(client, { ...endpointOf(address), tls }),
+        connection: (address) => connectionLike(client, names, { ...endpointOf(address), tls }),
     };
 }
 
-function clusterTopology(cluster: Cluster): Topology {
+function clusterTopology(cluster: Cluster, names: Names): Topology {
     const known = new KnownNodes();
     let template: Redis;
     return {
@@ -106,14 +128,15 @@ function clusterTopology(cluster: Cluster): Topology {
             }
             return known.choose(failed);
         },
-        connection: (address) => connectionLike(template, endpointOf(address)),
+        connection: (address) => connectionLike(template, names, endpointOf(address)),
         translate: (announced) => known.add(mapped(announced, cluster.options.natMap)),
     };
 }
 
 export function ioredisTopology(client: Ioredis): Topology {
     refuseKeyPrefix(client.options);
-    if (client.isCluster) return clusterTopology(client);
-    if (client.options.sentinels) return sentinelTopology(client, client.options.sentinels);
-    return { locate: async () => "", connection: (address) => connectionLike(client, endpointOf(address)) };
+    const names = new Names();
+    if (client.isCluster) return clusterTopology(client, names);
+    if (client.options.sentinels) return sentinelTopology(client, client.options.sentinels, names);
+    return { locate: async () => "", connection: (address) => connectionLike(client, names, endpointOf(address)) };
 }

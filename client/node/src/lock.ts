@@ -18,6 +18,13 @@ export interface LockOptions extends WaitOptions {
     permits?: number;
     /** What `holders` shows for this holder. */
     label?: string;
+    /** Ends the wait with a `LockTimeoutError` after so long. */
+    timeoutMs?: number;
+}
+
+export interface WithLockOptions extends LockOptions {
+    /** A call within the work of another call with this option gets that call's lock, instead of waiting for it. */
+    reentrant?: boolean;
 }
 
 /** A lock that was granted. Once lost or released, it is never held again. */
@@ -38,7 +45,7 @@ export interface Lock extends AsyncDisposable {
     release(): Promise<void>;
 }
 
-function lockArguments({ shared, permits, label }: LockOptions): Command {
+export function lockArguments({ shared, permits, label }: LockOptions): Command {
     if (shared && permits !== undefined) throw new TypeError("a lock is either shared or has permits");
     const words: Argument[] = shared ? ["SHARED"] : [];
     if (permits !== undefined) words.push("PERMITS", permits);
@@ -49,12 +56,13 @@ function lockArguments({ shared, permits, label }: LockOptions): Command {
 export class LockEntry implements Lock {
     readonly name: Key;
     token = 0;
+    /** Whether the server has answered the request. */
+    wasAccepted = false;
     readonly #session: Session;
     readonly #stopUsingSession: () => void;
     readonly #lost = new AbortController();
     /** The request number, while the server may have an entry for it. */
     #number?: number;
-    #wasAccepted = false;
     #isReleased = false;
 
     constructor(session: Session, name: Key) {
@@ -78,7 +86,7 @@ export class LockEntry implements Lock {
             this.token = (await unlessAborted(options.signal, this.#request(options, waits))) ?? 0;
             return this.token > 0;
         } finally {
-            if (this.token > 0) this.#session.addHolder(this.#lose);
+            if (this.token > 0) this.#session.holders.add(this.#lose);
             else void this.#unlock();
         }
     }
@@ -130,7 +138,7 @@ export class LockEntry implements Lock {
             command = ["CO.LOCK", this.name, session.id, number, ...mode];
             return session.call<number | null>(new Request(waits ? [...command, "QUEUE"] : command), limits);
         });
-        this.#wasAccepted = true;
+        this.wasAccepted = true;
         while (token === 0) token = await session.call(new Request(command, { blocks: true }), { signal });
         if (token === null) {
             this.#number = undefined;
@@ -151,7 +159,7 @@ export class LockEntry implements Lock {
             await this.#session.call(new Request(["CO.UNLOCK", this.name, this.#session.id, this.#number]));
         } catch (error) {
             // A live session would keep the entry for ever.
-            if (this.#wasAccepted) this.#session.end();
+            if (this.wasAccepted) this.#session.end();
             return error;
         } finally {
             this.#stopUsingSession();

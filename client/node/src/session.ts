@@ -1,25 +1,24 @@
-// The server-side session of one slot: its heartbeats, its deadline and its request numbers.
+// The server-side session of one slot: its deadline, its users and its request numbers.
 
 import { setTimeout as sleep } from "node:timers/promises";
 
 import { codeOf, messageOf, OutcomeUnknownError, SessionEndedError, UnavailableError } from "./errors.js";
 import { type Limits, Request, RETRY_PAUSE_MS, type Transport } from "./transport.js";
-import { Semaphore, Stopwatch } from "./waiting.js";
-import type { Argument, BatchReply, Command } from "./wire.js";
+import { Instant, Semaphore } from "./waiting.js";
+import { type Argument, type BatchReply, type Command, encode, type Key, slotOf } from "./wire.js";
 
 /** How far a request number may be above the finished ones. The server stores the replies in between. */
 const WINDOW = 32;
 /** Lock requests carry no acknowledgement, so every this many numbers a ping does. The server's limit is 1,024. */
 const UNACKNOWLEDGED_MAX = 512;
-/** Timers stand still while the machine is suspended, so the clock is read at least this often. */
-const CLOCK_CHECK_MS = 250;
 
 /** What the sessions of one coordinator share. */
 export interface SessionConfig {
     ttlMs: number;
     marginMs: number;
     requests: Transport;
-    heartbeats: Transport;
+    /** Arranges for the heartbeats of a session that has been opened. */
+    onOpen(session: Session): void;
     /** Until when a request that starts now is repeated. */
     deadline(): number;
 }
@@ -45,49 +44,64 @@ class RequestNumbers {
     }
 }
 
-/** Opens itself, and stays open until it has had no user between two heartbeats. */
+/** Opens itself. */
 export class Session {
     id = "";
     hasEnded = false;
+    /** When the last answered heartbeat was sent. */
+    renewed = new Instant();
+    /** Why the last heartbeat has failed, until one succeeds. */
+    heartbeatFailure: unknown;
+    readonly key: Key;
+    readonly slot: number;
     readonly config: SessionConfig;
+    readonly opening: Promise<void>;
     /** One function per held lock. All are called when the session is in doubt, with the last heartbeat's failure. */
     readonly holders = new Set<(cause: unknown) => void>();
-    readonly #key: Argument;
     readonly #onEnd: () => void;
     readonly #numbers = new RequestNumbers();
-    readonly #opening: Promise<void>;
     #acknowledged = 0;
-    /** Started when the last answered heartbeat was sent. */
-    #renewed = new Stopwatch();
-    #failure: unknown;
     #users = 0;
     #wasUsed = true;
-    #heartbeatTimer?: NodeJS.Timeout;
-    #clockTimer?: NodeJS.Timeout;
 
     constructor(key: Argument, config: SessionConfig, onEnd: () => void) {
         this.config = config;
-        this.#key = key;
+        this.key = encode(key);
+        this.slot = slotOf(key);
         this.#onEnd = onEnd;
-        this.#opening = this.#open();
-        this.#opening.catch(() => this.end());
+        this.opening = this.#open();
+        this.opening.catch(() => this.end());
+    }
+
+    /** The time until the session is in doubt. */
+    timeLeftMs(now: Instant): number {
+        return this.config.ttlMs - this.config.marginMs - now.msSince(this.renewed);
     }
 
     /** Whether the server will keep the session for at least the margin. If not, the holders are told. */
-    checkLive(): boolean {
-        if (!this.hasEnded && this.#timeLeftMs() > 0) return true;
+    checkLive(now = new Instant()): boolean {
+        if (!this.hasEnded && this.timeLeftMs(now) > 0) return true;
         for (const tell of this.holders) {
             this.holders.delete(tell);
-            tell(this.#failure);
+            tell(this.heartbeatFailure);
         }
         return false;
     }
 
-    /** The clock is watched only while there are holders, because a process may have thousands of sessions. */
-    addHolder(tell: (cause: unknown) => void): void {
-        this.holders.add(tell);
-        clearTimeout(this.#clockTimer);
-        this.#watchClock();
+    renew(sent: Instant): void {
+        if (sent.isAfter(this.renewed)) this.renewed = sent;
+        this.heartbeatFailure = undefined;
+    }
+
+    ping(): Key[] {
+        return ["CO.PING", this.key, this.id, "ACK", String(this.#numbers.finished)];
+    }
+
+    /** Whether the session has had no user since the last call. */
+    isIdle(): boolean {
+        const wasUsed = this.#wasUsed;
+        this.#wasUsed = false;
+        return this.#users === 0 && !wasUsed;
     }
 
     /** Keeps the session open until the returned function is called. */
@@ -101,13 +115,13 @@ export class Session {
 
     /** Waits until the session is open, and gives `send` a request number. The number is finished afterwards. */
     async withNumber<T>(limits: Limits, send: (number: number) => Promise<T>): Promise<T> {
-        await this.#opening;
+        await this.opening;
         const number = await this.#numbers.take();
         try {
             this.#checkNotEnded();
             if (number > this.#acknowledged + UNACKNOWLEDGED_MAX) {
                 const { finished } = this.#numbers;
-                await this.call(this.#ping(), limits);
+                await this.call(new Request(this.ping()), limits);
                 this.#acknowledged = Math.max(this.#acknowledged, finished);
             }
             return await send(number);
@@ -144,7 +158,8 @@ export class Session {
             signal?.throwIfAborted();
             this.#checkNotEnded();
             if (performance.now() > deadline) {
-                throw new UnavailableError("the lock was not taken, because the session's heartbeats are not answered");
+                const why = "the lock was not taken, because the session's heartbeats are not answered";
+                throw new UnavailableError(why, { cause: this.heartbeatFailure });
             }
             await sleep(RETRY_PAUSE_MS);
         }
@@ -154,8 +169,6 @@ export class Session {
     end(): void {
         if (this.hasEnded) return;
         this.hasEnded = true;
-        clearTimeout(this.#heartbeatTimer);
-        clearTimeout(this.#clockTimer);
         this.#onEnd();
         this.checkLive();
     }
@@ -164,7 +177,7 @@ export class Session {
     async close(): Promise<void> {
         this.end();
         if (!this.id) return;
-        const request = new Request(["CO.CLOSE", this.#key, this.id]);
+        const request = new Request(["CO.CLOSE", this.key, this.id]);
         await this.call(request, { deadline: performance.now() + 1000 }).catch(() => {});
     }
 
@@ -185,7 +198,7 @@ export class Session {
     }
 
     async #open(): Promise<void> {
-        const command = ["CO.OPEN", this.#key, Math.ceil(this.config.ttlMs)];
+        const command = ["CO.OPEN", this.key, Math.ceil(this.config.ttlMs)];
         const deadline = this.config.deadline();
         try {
             this.id = await this.call(new Request([...command, "NOFLUSH"]), { deadline });
@@ -194,43 +207,7 @@ export class Session {
             if (codeOf(error) !== "ERR" || !/NOFLUSH|wrong number of arguments/.test(messageOf(error))) throw error;
             this.id = await this.call(new Request(command), { deadline });
         }
-        this.#scheduleHeartbeat();
-    }
-
-    #scheduleHeartbeat(): void {
-        if (this.hasEnded) return;
-        const pauseMs = Math.max(this.config.ttlMs / 3 - this.#renewed.elapsedMs, RETRY_PAUSE_MS);
-        this.#heartbeatTimer = setTimeout(() => this.#sendHeartbeat(), pauseMs);
-    }
-
-    async #sendHeartbeat(): Promise<void> {
-        if (this.#users === 0 && !this.#wasUsed) return this.close();
-        this.#wasUsed = false;
-        const sent = new Stopwatch();
-        try {
-            await this.config.heartbeats.attempt(this.#ping());
-            this.#renewed = sent;
-            this.#failure = undefined;
-        } catch (error) {
-            this.#failure = error;
-            if (error instanceof SessionEndedError) this.end();
-        }
-        this.#scheduleHeartbeat();
-    }
-
-    /** Has a timer of its own, so that a heartbeat that hangs does not delay the signal. */
-    #watchClock(): void {
-        if (this.holders.size === 0 || !this.checkLive()) return;
-        const pauseMs = Math.min(this.#timeLeftMs(), CLOCK_CHECK_MS);
-        this.#clockTimer = setTimeout(() => this.#watchClock(), Math.max(pauseMs, 1));
-    }
-
-    #ping(): Request {
-        return new Request(["CO.PING", this.#key, this.id, "ACK", this.#numbers.finished]);
-    }
-
-    #timeLeftMs(): number {
-        return this.config.ttlMs - this.config.marginMs - this.#renewed.elapsedMs;
+        this.config.onOpen(this);
     }
 
     #checkNotEnded(): void {

@@ -10,13 +10,15 @@ export interface Endpoint {
     port: number;
 }
 
-/** The `natMap` of ioredis and the `nodeAddressMap` of node-redis. */
+/** The `natMap` of ioredis. */
 export type AddressMap = Record<Address, Endpoint> | ((address: Address) => Endpoint | null | undefined);
 
 /** A connection with the user's credentials, database and TLS settings. It never reconnects or repeats a request. */
 export interface Connection {
     open(): Promise<unknown>;
     call(command: Key[]): Promise<unknown>;
+    /** Sends the commands at once. Each has its own reply. */
+    pipeline(commands: Key[][]): Promise<unknown>[];
     close(): void;
 }
 
@@ -25,8 +27,8 @@ export interface Topology {
     locate(failed: Address | undefined, timeoutMs: number): Promise<Address>;
     /** Called only after `locate` has succeeded. */
     connection(address: Address): Connection;
-    /** The address at which this process reaches the target of a redirection. */
-    translate?(announced: Address): Address;
+    /** The address at which this process reaches the target of a redirection for `key`. */
+    translate?(announced: Address, key: Key): Address;
 }
 
 export function addressOf({ host, port }: Endpoint): Address {

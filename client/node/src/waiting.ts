@@ -2,14 +2,18 @@
 
 import { uptime } from "node:os";
 
-/** Measures monotonic time, including the time for which the machine was suspended. */
-export class Stopwatch {
-    readonly #startMs = performance.now();
+/** A reading of the monotonic clock, which also counts the time for which the machine was suspended. */
+export class Instant {
+    readonly #ms = performance.now();
     readonly #uptimeS = uptime();
 
-    get elapsedMs(): number {
+    msSince(earlier: Instant): number {
         // Only the uptime counts a suspension, but some systems round it to seconds.
-        return Math.max(performance.now() - this.#startMs, (uptime() - this.#uptimeS - 1) * 1000);
+        return Math.max(this.#ms - earlier.#ms, (this.#uptimeS - earlier.#uptimeS - 1) * 1000);
+    }
+
+    isAfter(other: Instant): boolean {
+        return this.#ms > other.#ms;
     }
 }
 

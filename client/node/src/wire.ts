@@ -15,7 +15,8 @@ export interface Holder {
 
 export type BatchReply = [hasRun: 0 | 1, revision: number, replies: unknown[]];
 type HolderRow = [token: number, session: string, mode: string, label: string | null];
-type KeyRow = [name: string, version: number, created: number, owner: unknown, value: HolderRow[] | string | null];
+export type KeyValue = HolderRow[] | string | null;
+type KeyRow = [name: string, version: number, created: number, owner: unknown, value: KeyValue];
 export type GetReply = [revision: number, rows: KeyRow[]];
 
 export function encode(argument: Argument): Key {
@@ -50,9 +51,8 @@ export function batchReplies([, , replies]: BatchReply): unknown[] {
     return replies;
 }
 
-export function parseHolders([, rows]: GetReply): Holder[] {
-    if (rows.length === 0) return [];
-    const [name, , , , value] = rows[0];
+/** The holders in the value that `CO.GET` shows for a key. */
+export function parseHolders(name: string, value: KeyValue): Holder[] {
     if (!Array.isArray(value)) throw new CoordinationError(`the key "${name}" is not a lock`);
     return value.map(([token, , , label]) => ({ token, label }));
 }

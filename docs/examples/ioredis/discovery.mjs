@@ -17,8 +17,7 @@ if (positionals.length !== 2) throw new Error("give a name and an address");
 const client = values.cluster ? new Cluster([values.url]) : new Redis(values.url);
 const coordinator = new Coordinator(client, { ttlMs: Number(values["ttl-ms"]) });
 
-// Each instance is a shared holder of one lock, so it leaves the list when its session ends.
-const { signal } = await coordinator.lock("web", { shared: true, label: JSON.stringify(positionals) });
-for await (const instances of coordinator.watch("web", { signal })) {
-    console.log(JSON.stringify(Object.fromEntries(instances.map(({ label }) => JSON.parse(label)))));
+await coordinator.register("web", ...positionals);
+for await (const instances of coordinator.watchInstances("web")) {
+    console.log(JSON.stringify(Object.fromEntries(instances.map(({ id, value }) => [id, value]))));
 }

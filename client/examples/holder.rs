@@ -2,13 +2,15 @@
 //!
 //!     cargo run -p carousel-client --example holder -- NAME TTL-MS MARGIN-MS
 //!
-//! The commands are `lock`, `write` and `release`. `tests/compat/test_lock_scenarios.py` drives this program.
+//! The commands are `lock`, `write`, `release`, `join` and `view`. `tests/compat/test_lock_scenarios.py` drives this program.
 
 mod support;
 
 use std::time::Duration;
 
-use carousel_client::coordination::{Batch, Error, LockGuard, Mutex, Session, SessionOptions};
+use carousel_client::coordination::{
+    Batch, ConfigValue, Error, Group, LockGuard, Member, Mutex, Session, SessionOptions,
+};
 use support::Result;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -22,12 +24,14 @@ async fn main() -> Result {
     let options = SessionOptions::ttl(Duration::from_millis(ttl_ms.parse()?))
         .margin(Duration::from_millis(margin_ms.parse()?))
         .no_flush();
-    let session = Session::with_options(&support::connect().await?, options);
+    let client = support::connect().await?;
+    let session = Session::with_options(&client, options);
 
     let mut commands = input_lines();
     let mut waiters = JoinSet::<std::result::Result<LockGuard, Error>>::new();
     let mut guard = None;
     let mut is_held = false;
+    let mut joined = None;
     println!("ready");
     loop {
         tokio::select! {
@@ -49,7 +53,18 @@ async fn main() -> Result {
                     is_held = false;
                     guard.take().ok_or("take the lock first")?.unlock().await?;
                 }
-                Some(_) => eprintln!("the commands are lock, write and release"),
+                Some("join") => {
+                    let group = Group::new(&client, "{locks}api");
+                    let registration = group.join(&session, name, "address").await?;
+                    let config = ConfigValue::new(&client, "{locks}config").watch().await?;
+                    joined = Some((registration, config, group.watch().await?));
+                    println!("joined");
+                }
+                Some("view") => {
+                    let (_, config, members) = joined.as_ref().ok_or("join first")?;
+                    print_view(config.get(), members.get());
+                }
+                Some(_) => eprintln!("the commands are lock, write, release, join and view"),
                 None => return Ok(session.close().await?),
             },
         }
@@ -64,6 +79,12 @@ async fn write(guard: &LockGuard, name: &str) -> Result {
         Err(error) => return Err(error.into()),
     }
     Ok(())
+}
+
+fn print_view(config: Option<Vec<u8>>, members: Vec<Member>) {
+    let mut ids: Vec<_> = members.into_iter().map(|member| member.id).collect();
+    ids.sort();
+    println!("view {} {}", String::from_utf8_lossy(config.as_deref().unwrap_or(b"-")), ids.join(" "));
 }
 
 fn input_lines() -> mpsc::Receiver<String> {

@@ -1,95 +1,161 @@
 """The Python holders of the lock scenarios. `holders.py` describes their input and output."""
 
-import asyncio
 import json
-import os
 import sys
-import threading
-from contextlib import suppress
 
-import redis
-import redis.asyncio
+settings = json.loads(sys.argv[1])
+if settings["client"].endswith("gevent"):
+    from gevent import monkey
+
+    monkey.patch_all(sys=True)
+
+# These come after the patches.
+# ruff: noqa: E402
+import asyncio
+import importlib
+import os
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import AsyncExitStack, ExitStack, suppress
 
 import carousel_coordination.asyncio
 from carousel_coordination import Coordinator, LockLost
 
-settings = json.loads(sys.argv[1])
 NAME = settings["name"]
 WRITE = ["INCR", f"{NAME}:writes"]
+CONFIG, SERVICE = "{locks}config", "{locks}api"
+MANY = [f"{{{number}}}{NAME}" for number in range(settings["many"])]
 TIMING = {"ttl": settings["ttlMs"] / 1000, "margin": settings["marginMs"] / 1000}
+#: What the watches have last yielded.
+seen = {"config": None, "instances": []}
 
 
-def say(line):
-    os.write(1, f"{line}\n".encode())
+def say(*words):
+    os.write(1, (" ".join(map(str, words)) + "\n").encode())
 
 
-def connect(library):
-    addresses = [("127.0.0.1", port) for port in settings["ports"]]
+def say_view():
+    say(
+        "view", seen["config"].value.decode() if seen["config"] else "-", *sorted(each.id for each in seen["instances"])
+    )
+
+
+def say_kept(locks):
+    say("kept", *(number for number, lock in enumerate(locks) if lock.held))
+
+
+def connect(submodule):
+    package = settings["client"].partition("-")[0]
+    library = importlib.import_module(package + submodule)
+    host = settings.get("host", "127.0.0.1")
+    addresses = [(host, port) for port in settings["ports"]]
     options = {"password": settings.get("password")}
     if "ca" in settings:
         options |= {"ssl": True, "ssl_ca_certs": settings["ca"]}
     if settings["topology"] == "cluster":
-        return library.RedisCluster(host="127.0.0.1", port=addresses[0][1], **options)
+        return getattr(library, f"{package.title()}Cluster")(host=host, port=addresses[0][1], **options)
     database = settings.get("database", 0)
     if settings["topology"] == "sentinel":
         login = options | {"password": settings.get("sentinelPassword")}
         return library.Sentinel(addresses, sentinel_kwargs=login).master_for("mymaster", db=database, **options)
-    return library.Redis(host="127.0.0.1", port=addresses[0][1], db=database, **options)
+    return getattr(library, package.title())(host=host, port=addresses[0][1], db=database, **options)
 
 
-def blocking():
-    coordinator = Coordinator(connect(redis), **TIMING)
-    grants = []
+def blocking(stack):
+    coordinator = Coordinator(connect(""), **TIMING)
+    grants, many = [], []
 
     def hold():
-        manager = coordinator.lock(NAME)
-        lock = manager.__enter__()
-        grants.append((manager, lock))
-        say(f"held {lock.token}")
-        if lock.wait_lost() and (manager, lock) in grants:
+        lock = coordinator.acquire(NAME)
+        grants.append(lock)
+        say("held", lock.token)
+        if lock.wait_lost() and lock in grants:
             say("lost")
 
+    def follow(what, states):
+        for seen[what] in states:
+            pass
+
+    def start(work, *arguments):
+        threading.Thread(target=work, args=arguments, daemon=True).start()
+
     say("ready")
-    for command in map(str.strip, sys.stdin):
+    for command in map(str.strip, iter(sys.stdin.readline, "")):
         if command == "lock":
-            threading.Thread(target=hold, daemon=True).start()
+            start(hold)
         elif command == "release":
-            grants.pop()[0].__exit__(None, None, None)
+            grants.pop().release()
+        elif command == "join":
+            stack.enter_context(coordinator.register(SERVICE, NAME, "address"))
+            start(follow, "config", coordinator.watch_value(CONFIG))
+            start(follow, "instances", coordinator.watch_instances(SERVICE))
+            say("joined")
+        elif command == "view":
+            say_view()
+        elif command == "many":
+            many = [stack.enter_context(coordinator.lock(name)) for name in MANY]
+            say("ready")
+        elif command == "kept":
+            say_kept(many)
+        elif command == "exhaust":
+            # A blocking program has no pool that the package could use.
+            say("ready")
         else:
             outcome = "refused"
             with suppress(LockLost):
-                outcome = f"written {grants[-1][1].execute(WRITE)[0]}"
+                outcome = f"written {grants[-1].execute(WRITE)[0]}"
             say(outcome)
 
 
 async def with_asyncio():
-    coordinator = carousel_coordination.asyncio.Coordinator(connect(redis.asyncio), **TIMING)
-    grants = []
+    coordinator = carousel_coordination.asyncio.Coordinator(connect(".asyncio"), **TIMING)
+    grants, many = [], []
+    loop, reader = asyncio.get_running_loop(), ThreadPoolExecutor(1)
 
     async def hold():
-        manager = coordinator.lock(NAME)
-        lock = await manager.__aenter__()
-        grants.append((manager, lock))
-        say(f"held {lock.token}")
-        if await lock.wait_lost() and (manager, lock) in grants:
+        lock = await coordinator.acquire(NAME)
+        grants.append(lock)
+        say("held", lock.token)
+        if await lock.wait_lost() and lock in grants:
             say("lost")
 
+    async def follow(what, states):
+        async for seen[what] in states:
+            pass
+
     say("ready")
-    async with asyncio.TaskGroup() as tasks:
-        while command := (await asyncio.to_thread(sys.stdin.readline)).strip():
+    async with AsyncExitStack() as stack, asyncio.TaskGroup() as tasks:
+        while command := (await loop.run_in_executor(reader, sys.stdin.readline)).strip():
             if command == "lock":
                 tasks.create_task(hold())
             elif command == "release":
-                await grants.pop()[0].__aexit__(None, None, None)
+                await grants.pop().release()
+            elif command == "join":
+                await stack.enter_async_context(coordinator.register(SERVICE, NAME, "address"))
+                tasks.create_task(follow("config", coordinator.watch_value(CONFIG)))
+                tasks.create_task(follow("instances", coordinator.watch_instances(SERVICE)))
+                say("joined")
+            elif command == "view":
+                say_view()
+            elif command == "many":
+                many = [await coordinator.acquire(name) for name in MANY]
+                say("ready")
+            elif command == "kept":
+                say_kept(many)
+            elif command == "exhaust":
+                for _ in range(40):
+                    loop.run_in_executor(None, threading.Event().wait)
+                say("ready")
             else:
                 outcome = "refused"
                 with suppress(LockLost):
-                    outcome = f"written {(await grants[-1][1].execute(WRITE))[0]}"
+                    outcome = f"written {(await grants[-1].execute(WRITE))[0]}"
                 say(outcome)
 
 
-if settings["client"] == "redis-py":
-    blocking()
-else:
+if settings["client"].endswith("asyncio"):
     # Unlike `asyncio.run`, this shows an error without waiting for the thread that reads the input.
     asyncio.new_event_loop().run_until_complete(with_asyncio())
+else:
+    with ExitStack() as stack:
+        blocking(stack)

@@ -5,6 +5,13 @@ A process prints `ready`, and then reads commands:
     lock      Waits in the background. Prints `held TOKEN`, and later `lost` if the library says so.
     write     Increments a counter in a fenced write. Prints `written COUNT` or `refused`.
     release   Releases the lock that it holds.
+    join      Registers its name in `SERVICE`, and starts to watch that service and `CONFIG`. Prints `joined`.
+    view      Prints what those watches have last seen: `view VALUE ID...`, with the ids sorted.
+    many      Takes the `MANY` locks `{0}NAME`, `{1}NAME` and so on. Prints `ready`.
+    kept      Prints `kept`, and the numbers of those locks that it still holds.
+    exhaust   Blocks all threads of the runtime's pool for good. Prints `ready`.
+
+The Rust client lacks the last three. A client is named by its library, and perhaps `@oldest` or `@newest`.
 """
 
 import itertools
@@ -23,26 +30,45 @@ HERE = Path(__file__).parent
 RUST_PROGRAM = shutil.which("holder", path=f"{harness.BIN_DIR}/examples:{harness.BIN_DIR.parent}/debug/examples")
 PACKAGES = ["redis-py", "redis-py-asyncio", "ioredis", "node-redis"]
 CLIENTS = [*PACKAGES, "rust"] if RUST_PROGRAM else PACKAGES
+#: Each library in the oldest version that the packages declare, and in the newest.
+VERSIONS = [
+    *(f"{name}@{age}" for name in [*PACKAGES, "valkey-py", "valkey-py-asyncio"] for age in ("oldest", "newest")),
+    "redis-py-gevent@newest",
+]
 TAG = "{locks}"
+CONFIG, SERVICE, MANY = f"{TAG}config", f"{TAG}api", 120
 SERIALS = itertools.count()
+
+
+def python_environment(age):
+    """For a Python program that uses the libraries of `requirements-AGE.txt`."""
+    return os.environ | {"PYTHONPATH": str(HERE / ".venv" / age)}
 
 
 class Holder:
     def __init__(self, directory, client, settings):
         self.client, self.name = client, f"{TAG}{client}-{next(SERIALS)}"
         self.output, self.lines_read = directory / self.name, 0
-        argument = json.dumps(settings | {"client": client, "name": self.name})
+        library, _, age = client.partition("@")
+        argument = json.dumps(settings | {"client": library, "age": age, "name": self.name, "many": MANY})
         environment = None
         if client == "rust":
             argv = [RUST_PROGRAM, self.name, str(settings["ttlMs"]), str(settings["marginMs"])]
             environment = os.environ | {"CAROUSEL_NODE": f"{harness.HOST}:{settings['rustPort']}"}
-        elif client.startswith("redis-py"):
+        elif "-py" in library:
             argv = [sys.executable, "-B", HERE / "holder.py", argument]
+            environment = python_environment(age) if age else None
         else:
             argv = ["node", HERE / "javascript/holder.mjs", argument]
         with self.output.open("w") as file:
             self.child = subprocess.Popen(
-                argv, stdin=subprocess.PIPE, stdout=file, env=environment, bufsize=0, preexec_fn=harness.die_with_parent
+                argv,
+                stdin=subprocess.PIPE,
+                stdout=file,
+                env=environment,
+                cwd=directory,
+                bufsize=0,
+                preexec_fn=harness.die_with_parent,
             )
 
     def send(self, command):
@@ -72,6 +98,16 @@ class Holders(list):
     def expect(self, line):
         lines = {holder.client: holder.read() for holder in self}
         assert lines == dict.fromkeys(lines, line), lines
+
+    def await_view(self, value, instances):
+        expected = " ".join(["view", value, *sorted(each.name for each in instances)])
+
+        def all_see_it():
+            self.send("view")
+            self.expect(expected)
+            return True
+
+        harness.eventually(f"all have the {expected}", all_see_it)
 
 
 @contextmanager

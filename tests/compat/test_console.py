@@ -204,9 +204,15 @@ def test_names_stay_text_and_passwords_stay_hidden(browser):
             raw.call("AUTH", "sesame")
             assert raw.call("CLIENT", "SETNAME", MARKUP) == b"+OK\r\n"
             raw.call("SET", MARKUP, b"\xff" + b"x" * 1000)
+            for label in (MARKUP, "worker\x1b-2"):
+                session = raw.call("CO.OPEN", "{a}", 600_000).split()[1]
+                raw.call("CO.LOCK", "{a}" + MARKUP, session, 1, "QUEUE", "LABEL", label)
         browser.open(f"http://default:sesame@{node.admin_address}/")
         browser.await_text("#slow code", f'SET {MARKUP} "\\xffxxxxxxx..."')
         browser.await_text("#largest-keys code", MARKUP)
+        browser.await_text("#locks code", "{a}" + MARKUP)
+        browser.await_text("#locks td", MARKUP + " exclusive")
+        browser.await_text("#locks td", r"worker\x1b-2")
         browser.await_text("#slow small", f"from {MARKUP}")
         browser.await_text("#slow code", "requirepass (redacted)")
         assert browser.texts("main script, main img") == [] and browser.evaluate("window.ran") is None

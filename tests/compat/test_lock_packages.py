@@ -1,5 +1,6 @@
 """The packages in client/python and client/node: their archives, the settings that they inherit, and older nodes."""
 
+import asyncio
 import itertools
 import json
 import re
@@ -9,10 +10,13 @@ from pathlib import Path
 
 import pytest
 import redis
+import redis.asyncio
 
 import harness
+from carousel_coordination import Unavailable
+from carousel_coordination.asyncio import Coordinator as AsyncCoordinator
 from client_relay import ClientRelay
-from holders import HERE, PACKAGES, holding
+from holders import HERE, PACKAGES, VERSIONS, holding
 from issuing import LEAF, Issuer
 
 ROOT = HERE.parents[1]
@@ -52,6 +56,12 @@ def test_the_tarball_installs_and_runs_the_lock_of_the_readme(lone, tmp_path):
     run_in(tmp_path, "npm", "install", "--offline", "--legacy-peer-deps", "--no-audit", *source.glob("*.tgz"))
     assert (tmp_path / "node_modules/carousel-coordination/dist/index.d.ts").exists()
     (tmp_path / "node_modules/ioredis").symlink_to(HERE / "javascript/node_modules/ioredis")
+    (tmp_path / "app.ts").write_text(
+        'import { Coordinator } from "carousel-coordination";\nexport type C = Coordinator;\n'
+    )
+    tools = ROOT / "client/node/node_modules"
+    options = ["--module", "commonjs", "--target", "es2022", "--strict", "--skipLibCheck", "--noEmit"]
+    run_in(tmp_path, tools / ".bin/tsc", *options, "--typeRoots", tools / "@types", "app.ts")
     pages = ["client/node/README.md", "docs/develop/coordination.md"]
     assert_lock_runs("js", pages, lone, tmp_path, "node", "--input-type=module", "-e")
 
@@ -96,7 +106,7 @@ def test_a_refused_noflush_gives_a_plain_session(lone, tmp_path, refusal):
 def test_the_packages_use_the_tls_passwords_and_database_of_the_client(topology, tmp_path):
     files = Issuer(tmp_path)
     files.issue("ca")
-    files.issue("node", "ca", (*LEAF, "subjectAltName=IP:127.0.0.1"))
+    files.issue("node", "ca", (*LEAF, "subjectAltName=IP:127.0.0.1,DNS:localhost"))
     settings = [word if index % 2 else f"--{word}" for index, word in enumerate(files.settings("node", "ca"))]
     settings += ["--tls-auth-clients", "no", "--sentinel-password", "other"]
     with harness.Cluster(settings=settings, tls=True, **{"sentinel-tls": topology == "sentinel"}) as cluster:
@@ -104,8 +114,45 @@ def test_the_packages_use_the_tls_passwords_and_database_of_the_client(topology,
         cluster.admin("config", "set", "requirepass", "secret")
         database = 0 if topology == "cluster" else 3
         ports = [getattr(node, "sentinel-tls_port", node.tls_port) for node in cluster.nodes]
-        login = {"ca": str(files.path("ca.crt")), "password": "secret", "sentinelPassword": "other"}
-        with holding(tmp_path, PACKAGES, topology=topology, ports=ports, database=database, **login, **TIMING) as held:
+        login = {
+            "host": "localhost",
+            "ca": str(files.path("ca.crt")),
+            "password": "secret",
+            "sentinelPassword": "other",
+        }
+        with holding(tmp_path, VERSIONS, topology=topology, ports=ports, database=database, **login, **TIMING) as held:
             kind = redis.RedisCluster if topology == "cluster" else redis.Redis
             with kind.from_url(f"redis://:secret@{cluster.nodes[0].address}/{database}") as client:
-                assert client.exists(*(holder.name for holder in held)) == len(PACKAGES)
+                assert client.exists(*(holder.name for holder in held)) == len(VERSIONS)
+
+
+def test_a_certificate_for_another_name_is_refused(tmp_path):
+    """The packages connect to an address that they have looked up, and must still check the name."""
+    files = Issuer(tmp_path)
+    files.issue("ca")
+    files.issue("node", "ca", (*LEAF, "subjectAltName=IP:127.0.0.1,DNS:other.test"))
+    settings = [word if index % 2 else f"--{word}" for index, word in enumerate(files.settings("node", "ca"))]
+    with harness.carousel(tmp_path, settings=[*settings, "--tls-auth-clients", "no"], tls=True).start() as node:
+        ca = str(files.path("ca.crt"))
+
+        async def read(host):
+            client = redis.asyncio.Redis(host=host, port=node.tls_port, ssl=True, ssl_ca_certs=ca)
+            async with AsyncCoordinator(client, retry_for=2) as coordinator:
+                return await coordinator.get("a")
+
+        with pytest.raises(Unavailable, match="not valid for 'localhost'"):
+            asyncio.run(read("localhost"))
+        program = """
+            import assert from "node:assert";
+            import { readFileSync } from "node:fs";
+            import { Coordinator } from "carousel-coordination";
+            import { Redis } from "ioredis";
+            import { createClient } from "redis";
+            const [host, port, ca] = ["localhost", Number(process.argv[1]), readFileSync(process.argv[2])];
+            const clients = [new Redis({ host, port, tls: { ca }, lazyConnect: true })];
+            clients.push(createClient({ socket: { host, port, tls: true, ca } }));
+            for (const client of clients) {
+                await assert.rejects(new Coordinator(client, { retryForMs: 2000 }).get("a"), /altnames/);
+            }
+        """
+        run_in(HERE / "javascript", "node", "--input-type=module", "-e", program, node.tls_port, ca)

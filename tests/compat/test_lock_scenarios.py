@@ -1,8 +1,9 @@
-"""One set of faults for the locks of the Rust client and of the Python and Node.js packages.
+"""One set of faults for the locks, watches and discovery of the Rust client and of the Python and Node.js packages.
 
 Each test runs all client libraries at once. The Rust client has no Sentinel mode, and always gets a client port.
 """
 
+import json
 import os
 import signal
 import time
@@ -13,7 +14,8 @@ from redis.crc import key_slot
 import harness
 from client_relay import ClientRelay
 from deployment import OK, databases, primary_of
-from holders import CLIENTS, PACKAGES, RUST_PROGRAM, TAG, holding
+from holders import CLIENTS, CONFIG, MANY, PACKAGES, RUST_PROGRAM, TAG, VERSIONS, Holders, holding
+from ports import Client, ask
 from test_platform import require
 
 #: For holders that must keep their locks through a failover on a busy machine.
@@ -206,3 +208,128 @@ def test_the_write_of_a_paused_holder_is_refused(site):
             assert {holder.read(), holder.read()} == {"lost", "refused"}, holder.client
             assert rival.call("GET", f"{holder.name}:writes") == b"$1\r\n1\r\n"
             assert rival.call("EXISTS", holder.name) == b":0\r\n"
+
+
+def put(site, value):
+    harness.eventually(
+        "it is written", lambda: isinstance(ask(site.other.proxy_port, "CO.PUT", CONFIG, "VALUE", value), list)
+    )
+
+
+def assert_watchers_end_with_the_last_value(site, event, clients=CLIENTS):
+    with site.holding(LONG, clients) as holders:
+        holders.send("join")
+        holders.expect("joined")
+        put(site, "first")
+        holders.await_view("first", holders)
+        event(holders)
+        put(site, "last")
+        holders.await_view("last", holders)
+        holders.send("write")
+        holders.expect("written 2")
+
+
+@topologies("sentinel")
+def test_watchers_end_with_the_last_value_after_a_failover(site):
+    def fail(_):
+        put(site, "second")
+        site.primary.kill()
+
+    assert_watchers_end_with_the_last_value(site, fail)
+
+
+@pytest.mark.parametrize("topology", ["address"])
+def test_watchers_end_with_the_last_value_after_sharding_and_a_compacted_history(site):
+    def shard_and_overrun(holders):
+        site.cluster.admin("database", "shard", 0)
+        put(site, "second")
+        holders.await_view("second", holders)
+        for holder in holders:
+            holder.child.send_signal(signal.SIGSTOP)
+        with Client(site.other.proxy_port) as client:
+            client.pipeline(*(["CO.PUT", CONFIG, "VALUE", f"{number:1000}"] for number in range(400)))
+        put(site, "third")
+        for holder in holders:
+            holder.child.send_signal(signal.SIGCONT)
+        holders.await_view("third", holders)
+
+    assert_watchers_end_with_the_last_value(site, shard_and_overrun)
+
+
+@topologies("cluster")
+def test_the_oldest_and_the_newest_libraries_outlast_a_failover(site):
+    assert_watchers_end_with_the_last_value(site, lambda _: site.primary.kill(), VERSIONS)
+
+
+def lone_holding(node, directory, clients, timing=SHORT, **settings):
+    return holding(directory, clients, topology="address", ports=[node.port], rustPort=node.port, **timing, **settings)
+
+
+def test_a_killed_instance_leaves_the_list_within_its_ttl(tmp_path):
+    with (
+        harness.carousel(tmp_path).start() as node,
+        lone_holding(node, tmp_path, CLIENTS, LONG) as staying,
+        lone_holding(node, tmp_path, CLIENTS) as dying,
+    ):
+        everyone = Holders(staying + dying)
+        everyone.send("join")
+        everyone.expect("joined")
+        staying.await_view("-", everyone)
+        for holder in dying:
+            holder.child.kill()
+        staying.await_view("-", staying)
+        # A flush deletes ephemeral keys. The packages register again, and the Rust client leaves that to its user.
+        ask(node.port, "FLUSHALL")
+        ask(node.port, "CO.PUT", CONFIG, "VALUE", "flushed")
+        staying.await_view("flushed", [holder for holder in staying if holder.client != "rust"])
+
+
+def test_a_revoked_holder_is_told_before_the_next_gets_the_lock(tmp_path):
+    with harness.carousel(tmp_path).start() as node, lone_holding(node, tmp_path, CLIENTS) as holders:
+        rival = Rival(node.port, holders)
+        for holder in holders:
+            revoked = json.loads(harness.admin(node, "locks", "revoke", holder.name, "--json"))
+            assert revoked["ttl_ms"] == SHORT["ttlMs"]
+        assert rival.take_over() == {client: ["lost"] for client in CLIENTS}
+
+
+def test_holders_reconnect_while_their_thread_pools_are_exhausted(tmp_path):
+    with (
+        harness.carousel(tmp_path).start() as node,
+        lone_holding(node, tmp_path, PACKAGES, host="localhost") as holders,
+    ):
+        holders.send("exhaust")
+        holders.expect("ready")
+        ask(node.port, "CLIENT", "KILL", "TYPE", "normal")
+        time.sleep(SHORT["ttlMs"] / 1000)
+        holders.send("write")
+        holders.expect("written 2")
+
+
+def test_a_node_that_hangs_costs_no_lock_of_another_node(tmp_path):
+    """The lease is long, so that node's slots hang for the whole test, and the proxy port holds back their replies."""
+    timing = {"ttlMs": 12_000, "marginMs": 500}
+    with harness.Cluster(proxy=True).create(3) as cluster:
+        relaying, _, hanging = cluster.nodes
+        served = {str(number) for number in range(MANY) if cluster.node_of(f"{{{number}}}") is not hanging}
+        with holding(tmp_path, PACKAGES, topology="address", ports=[relaying.proxy_port], **timing) as holders:
+            holders.send("many")
+            holders.expect("ready")
+            hanging.suspend()
+            time.sleep(timing["ttlMs"] / 1000 + 1)
+            holders.send("kept")
+            for holder in holders:
+                while (line := holder.read()) == "lost":
+                    pass
+                assert set(line.split()[1:]) == served, holder.client
+
+
+def test_few_round_trips_renew_many_sessions(tmp_path):
+    batches = []
+    with harness.carousel(tmp_path).start() as node, ClientRelay(node.port) as relay:
+        with lone_holding(relay, tmp_path, PACKAGES) as holders:
+            holders.send("many")
+            holders.expect("ready")
+            relay.rewrite = lambda request: batches.append(request.count(b"CO.PING")) or request
+            harness.eventually("all are renewed twice", lambda: sum(batches) >= 2 * MANY * len(PACKAGES))
+        assert sum(count > 0 for count in batches) * 5 < sum(batches)

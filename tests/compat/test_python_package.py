@@ -1,9 +1,11 @@
 """The interface of client/python. Its blocking coordinator runs the one for asyncio, so a test of it covers both."""
 
 import asyncio
+import gc
 import itertools
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 
 import pytest
 import redis
@@ -11,7 +13,7 @@ import redis.asyncio
 
 import carousel_coordination as package
 import harness
-from carousel_coordination import Coordinator, Holder, LockLost, LockTimeout
+from carousel_coordination import Coordinator, Entry, Holder, Instance, LockLost, LockTimeout, VersionConflict
 from carousel_coordination.asyncio import Coordinator as AsyncCoordinator
 from client_relay import ClientRelay
 
@@ -144,7 +146,8 @@ def test_the_server_refuses_the_write_of_a_holder_that_was_not_told(coordinator,
 
 def test_doubt_counts_from_the_sending_of_a_ping_and_is_final(relay, client, monkeypatch):
     skipped = 0
-    monkeypatch.setattr("carousel_coordination._session.now", lambda: package._transport.now() + skipped)
+    for module in ("_session", "_heartbeats"):
+        monkeypatch.setattr(f"carousel_coordination.{module}.now", lambda: package._transport.now() + skipped)
 
     def delay_answer(request):
         nonlocal skipped
@@ -277,3 +280,114 @@ def test_bad_settings_get_clear_errors(client, lone, redis_server):
     nowhere = redis.Redis(harness.HOST, harness.free_port())
     with Coordinator(nowhere, retry_for=0.2) as unreachable, pytest.raises(package.Unavailable):
         unreachable.once(["INCR", "n"])
+
+
+def test_a_timeout_says_why_the_server_was_not_reached(coordinator):
+    with Coordinator(redis.Redis(harness.HOST, harness.free_port())) as unreachable:
+        with pytest.raises(LockTimeout, match="refused") as failure:
+            unreachable.acquire("a", timeout=2)
+        assert isinstance(failure.value.__cause__, redis.ConnectionError)
+    with coordinator.lock("a"), pytest.raises(LockTimeout) as failure:
+        coordinator.acquire("a", timeout=2)
+    assert failure.value.__cause__ is None
+
+
+def test_an_acquired_lock_is_held_until_its_release(coordinator, client):
+    coordinator.acquire("dropped")
+    gc.collect()
+    lock = coordinator.acquire("a")
+    assert not lock.wait_lost(1) and client.exists("dropped")
+    lock.release()
+    lock.release()
+    assert not lock.held and not client.exists("a")
+
+
+def test_a_lock_decorates_a_function(coordinator, client):
+    exists = coordinator.lock("a")(client.exists)
+    assert [exists("a"), exists("a"), client.exists("a")] == [1, 1, 0]
+
+
+def test_only_its_own_thread_enters_a_reentrant_lock(coordinator, client):
+    outer = coordinator.acquire("a", reentrant=True)
+    with coordinator.lock(b"a", reentrant=True) as inner:
+        assert inner.token == outer.token
+        with ThreadPoolExecutor() as pool, pytest.raises(LockTimeout):
+            pool.submit(coordinator.acquire, "a", reentrant=True, timeout=0).result()
+        with pytest.raises(ValueError, match="another mode"):
+            coordinator.acquire("a", reentrant=True, shared=True)
+        outer.release()
+        assert inner.execute(["INCR", "n"]) == [1] and not outer.held
+    assert not client.exists("a")
+
+
+def test_only_its_own_task_enters_a_reentrant_lock(lone, client):
+    async def main():
+        async with AsyncCoordinator(redis.asyncio.Redis(host=harness.HOST, port=lone.port), ttl=600) as coordinator:
+            async with coordinator.lock("a", reentrant=True) as outer:
+                async with coordinator.lock("a", reentrant=True) as inner:
+                    assert inner.token == outer.token
+                with pytest.raises(LockTimeout):
+                    await asyncio.create_task(coordinator.acquire("a", reentrant=True, timeout=0))
+                assert outer.held and not inner.held
+            assert await coordinator.holders("a") == []
+
+    asyncio.run(main())
+
+
+def test_versioned_writes_lose_no_update(coordinator, client):
+    version = coordinator.put("limit", 1, if_version=0)
+    assert coordinator.get("limit") == Entry(b"1", version)
+    with pytest.raises(VersionConflict):
+        coordinator.put("limit", 2, if_version=0)
+    with pytest.raises(VersionConflict):
+        coordinator.delete("limit", if_version=version + 1)
+    assert coordinator.delete("limit", if_version=version) and coordinator.get("limit") is None
+    client.set("limit", 100)
+    with pytest.raises(ValueError, match="no version"):
+        coordinator.put("limit", 2, if_version=coordinator.get("limit").version)
+    with ThreadPoolExecutor(4) as pool:
+        list(pool.map(lambda _: coordinator.update("limit", lambda old: int(old) + 1), range(20)))
+    assert client.get("limit") == b"120"
+    client.rpush("list", 1)
+    with pytest.raises(package.CoordinationError, match="not a string"):
+        coordinator.get("list")
+    with pytest.raises(redis.ResponseError, match="WRONGTYPE"):
+        coordinator.put("list", 1)
+
+
+def test_a_watch_sees_plain_writes_long_values_and_deletions(coordinator, client):
+    values = coordinator.watch_value("mode")
+    assert next(values) is None
+    client.set("mode", "plain")
+    assert next(values) == Entry(b"plain", -1)
+    for value in (b"short", b"long" * 1000):
+        version = coordinator.put("mode", value)
+        assert next(values) == Entry(value, version)
+    client.delete("mode")
+    assert next(values) is None
+
+
+def test_a_prefix_of_several_pages_is_read_and_watched(coordinator, client):
+    with client.pipeline(transaction=False) as pipeline:
+        for number in range(1000):
+            pipeline.execute_command("CO.PUT", f"{{app}}flags/{number}", "VALUE", number)
+        pipeline.execute()
+    states = coordinator.watch_prefix("{app}flags/")
+    assert len(next(states)) == 1000
+    coordinator.once(["DEL", "{app}flags/1"], ["SET", "{app}flags/2", "new"])
+    state = next(states)
+    assert state == coordinator.get_prefix("{app}flags/") and len(state) == 999
+    assert state["{app}flags/2"].value == b"new"
+    with pytest.raises(redis.ResponseError, match="hash tag"):
+        coordinator.get_prefix("flags/")
+
+
+def test_a_successor_with_the_same_id_replaces_an_instance(coordinator, client):
+    with ExitStack() as successor:
+        with coordinator.register("api", "b", "old") as first, coordinator.register("api", "a", "other"):
+            first.update("newer")
+            assert coordinator.instances("api") == [Instance("b", "newer"), Instance("a", "other")]
+            assert client.get("{api}m/b") == b"newer"
+            successor.enter_context(coordinator.register("api", "b", "successor"))
+        assert coordinator.instances("api") == [Instance("b", "successor")]
+    assert coordinator.instances("api") == []

@@ -1,6 +1,7 @@
 // The interface of client/node, with both client libraries. `test_lock_packages.py` gives the ports.
 
 import assert from "node:assert/strict";
+import { AsyncResource } from "node:async_hooks";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 
@@ -170,6 +171,79 @@ for (const [library, connect] of Object.entries(libraries)) {
             await assert.rejects(coordinator.lock("{a}text"), /WRONGTYPE/);
             await assert.rejects(lock.exec(["INCR", "n"], ["INCR", "{a}text"]), (error) => error.replies[0] === 1);
         });
+    });
+
+    await check("a timeout says why the server was not reached", async () => {
+        const isTimeout = (hasCause) => (error) => error.name === "LockTimeoutError" && "cause" in error === hasCause;
+        await assert.rejects(open(connect(ports.unused)).lock("a", { timeoutMs: 2000 }), /ECONNREFUSED/);
+        await coordinator.lock("a", { timeoutMs: 60_000 });
+        await assert.rejects(coordinator.lock("a", { timeoutMs: 2000 }), isTimeout(false));
+        await assert.rejects(coordinator.lock("a", { timeoutMs: 0 }), RangeError);
+        await entries("a", 1);
+    });
+
+    await check("only its own work enters a reentrant lock", async () => {
+        const options = { reentrant: true };
+        const tokenOf = ({ token }) => token;
+        let enterLater;
+        const outer = coordinator.withLock("a", async ({ token }) => {
+            assert.equal(await coordinator.withLock("a", tokenOf, options), token);
+            await assert.rejects(coordinator.withLock("a", tokenOf, { ...options, shared: true }), /another mode/);
+            enterLater = AsyncResource.bind(() => coordinator.withLock("a", tokenOf, options));
+            await entries("a", 2);
+            return token;
+        }, options);
+        await entries("a", 1);
+        const tokens = await Promise.all([outer, coordinator.withLock("a", tokenOf, options)]);
+        assert.ok(tokens[0] < tokens[1] && tokens[1] < (await enterLater()));
+    });
+
+    await check("versioned writes lose no update", async () => {
+        const conflict = { name: "VersionConflictError" };
+        const version = await coordinator.put("limit", 1, { ifVersion: 0 });
+        assert.deepEqual(await coordinator.get("limit"), { value: "1", version });
+        await assert.rejects(coordinator.put("limit", 2, { ifVersion: 0 }), conflict);
+        await assert.rejects(coordinator.delete("limit", { ifVersion: version + 1 }), conflict);
+        assert.ok(await coordinator.delete("limit", { ifVersion: version }));
+        await client.set("limit", 100);
+        await Promise.all(upTo(8).map(() => coordinator.update("limit", (old) => Number(old) + 1)));
+        assert.equal(await client.get("limit"), "108");
+    });
+
+    await check("a watch sees plain writes, long values and deletions", async () => {
+        const values = coordinator.watchValue("mode");
+        const next = async () => (await values.next()).value;
+        assert.equal(await next(), null);
+        await client.set("mode", "plain");
+        assert.deepEqual(await next(), { value: "plain", version: -1 });
+        for (const value of ["short", "long".repeat(1000)]) {
+            const version = await coordinator.put("mode", value);
+            assert.deepEqual(await next(), { value, version });
+        }
+        await client.del("mode");
+        assert.equal(await next(), null);
+    });
+
+    await check("a prefix of several pages is read and watched", async () => {
+        await Promise.all(upTo(1000).map((n) => client.call("CO.PUT", `{app}flags/${n}`, "VALUE", n)));
+        const states = coordinator.watchPrefix("{app}flags/");
+        assert.equal((await states.next()).value.size, 1000);
+        await coordinator.once(["DEL", "{app}flags/1"], ["SET", "{app}flags/2", "new"]);
+        const { value: state } = await states.next();
+        assert.deepEqual(state, await coordinator.getPrefix("{app}flags/"));
+        assert.deepEqual([state.size, state.get("{app}flags/2").value], [999, "new"]);
+    });
+
+    await check("a successor with the same id replaces an instance", async () => {
+        const first = await coordinator.register("api", "b", "old");
+        await coordinator.register("api", "a", "other");
+        await first.update("newer");
+        assert.deepEqual(await coordinator.instances("api"), [{ id: "b", value: "newer" }, { id: "a", value: "other" }]);
+        await coordinator.register("api", "b", "successor");
+        await first.close();
+        assert.equal(await client.get("{api}m/b"), "successor");
+        await coordinator.close();
+        assert.equal(await client.dbsize(), 0);
     });
 
     await check("bad settings get clear errors", async () => {

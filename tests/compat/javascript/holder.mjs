@@ -1,6 +1,8 @@
 // The Node.js holders of the lock scenarios. `holders.py` describes their input and output.
 
+import { execFileSync } from "node:child_process";
 import { readFileSync } from "node:fs";
+import { readFile } from "node:fs/promises";
 import { createInterface } from "node:readline";
 
 import { Coordinator, LockLostError } from "carousel-coordination";
@@ -11,11 +13,13 @@ console.log = console.error;
 
 const settings = JSON.parse(process.argv[2]);
 const { name, topology, password, sentinelPassword, database } = settings;
-const nodes = settings.ports.map((port) => ({ host: "127.0.0.1", port }));
+const { host = "127.0.0.1" } = settings;
+const nodes = settings.ports.map((port) => ({ host, port }));
+const load = (library) => import(settings.age ? `${library}-${settings.age}` : library);
 const tls = settings.ca && { ca: readFileSync(settings.ca) };
 
 async function ioredis() {
-    const { Cluster, Redis } = await import("ioredis");
+    const { default: Redis, Cluster } = await load("ioredis");
     const options = { password, tls, db: database };
     if (topology === "cluster") return new Cluster([nodes[0]], { redisOptions: options });
     if (topology === "address") return new Redis({ ...nodes[0], ...options });
@@ -24,9 +28,9 @@ async function ioredis() {
 }
 
 async function nodeRedis() {
-    const { createClient, createCluster, createSentinel } = await import("redis");
+    const { createClient, createCluster, createSentinel } = await load("redis");
     const socket = tls && { tls: true, ...tls };
-    const url = `${tls ? "rediss" : "redis"}://${password ? `:${password}@` : ""}127.0.0.1:${nodes[0].port}`;
+    const url = `${tls ? "rediss" : "redis"}://${password ? `:${password}@` : ""}${host}:${nodes[0].port}`;
     if (topology === "cluster") return createCluster({ rootNodes: [{ url }], defaults: { password, socket } });
     if (topology === "address") return createClient({ url: `${url}/${database ?? 0}`, socket });
     return createSentinel({
@@ -41,7 +45,13 @@ const client = settings.client === "ioredis" ? await ioredis() : await nodeRedis
 client.on("error", () => {});
 if (settings.client === "node-redis") await client.connect();
 const coordinator = new Coordinator(client, settings);
-let lock;
+let lock, many;
+/** What the watches have last yielded. */
+const seen = { config: null, instances: [] };
+
+async function follow(what, states) {
+    for await (const state of states) seen[what] = state;
+}
 
 async function hold() {
     lock = await coordinator.lock(name);
@@ -56,6 +66,23 @@ for await (const command of createInterface({ input: process.stdin })) {
     } else if (command === "release") {
         lock.signal.onabort = null;
         await lock.release();
+    } else if (command === "join") {
+        await coordinator.register("{locks}api", name, "address");
+        follow("config", coordinator.watchValue("{locks}config"));
+        follow("instances", coordinator.watchInstances("{locks}api"));
+        say("joined");
+    } else if (command === "view") {
+        say(["view", seen.config?.value ?? "-", ...seen.instances.map(({ id }) => id).sort()].join(" "));
+    } else if (command === "many") {
+        many = await Promise.all(Array.from({ length: settings.many }, (_, number) => coordinator.lock(`{${number}}${name}`)));
+        say("ready");
+    } else if (command === "kept") {
+        say(["kept", ...many.flatMap(({ held }, number) => (held ? [number] : []))].join(" "));
+    } else if (command === "exhaust") {
+        // Nobody writes to this pipe.
+        execFileSync("mkfifo", [`${name}.pipe`]);
+        for (let reads = 0; reads < 8; reads++) readFile(`${name}.pipe`);
+        say("ready");
     } else {
         try {
             say(`written ${await lock.exec(["INCR", `${name}:writes`])}`);

@@ -1,0 +1,10 @@
+package carousel.coordination;
+
+/** The server's reply is malformed or too large. The connection was closed. */
+public final class BadReplyException extends CoordinationException {
+    private static final long serialVersionUID = 1;
+
+    BadReplyException(String message, Throwable cause) {
+        super(message, cause);
+    }
+}

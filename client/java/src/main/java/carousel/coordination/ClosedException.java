@@ -1,0 +1,10 @@
+package carousel.coordination;
+
+/** The coordinator, the watch or the registration was closed. */
+public final class ClosedException extends CoordinationException {
+    private static final long serialVersionUID = 1;
+
+    ClosedException(String message, Throwable cause) {
+        super(message, cause);
+    }
+}

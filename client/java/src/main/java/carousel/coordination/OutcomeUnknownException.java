@@ -1,0 +1,10 @@
+package carousel.coordination;
+
+/** The commands ran once or not at all, and the server cannot be asked which. */
+public final class OutcomeUnknownException extends CoordinationException {
+    private static final long serialVersionUID = 1;
+
+    OutcomeUnknownException(String message, Throwable cause) {
+        super(message, cause);
+    }
+}

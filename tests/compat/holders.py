@@ -28,12 +28,17 @@ import harness
 HERE = Path(__file__).parent
 #: `cargo test --workspace` builds the example. A release build has none, and uses that one too.
 RUST_PROGRAM = shutil.which("holder", path=f"{harness.BIN_DIR}/examples:{harness.BIN_DIR.parent}/debug/examples")
-PACKAGES = ["redis-py", "redis-py-asyncio", "ioredis", "node-redis"]
+PACKAGES = ["redis-py", "redis-py-asyncio", "ioredis", "node-redis", "java"]
+JAVA_CLASSES = HERE.parents[1] / "client/java/target/compat"
+#: These options shorten the start of a JVM.
+JAVA = ["java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"]
 CLIENTS = [*PACKAGES, "rust"] if RUST_PROGRAM else PACKAGES
+LIBRARIES = ["redis-py", "redis-py-asyncio", "valkey-py", "valkey-py-asyncio", "ioredis", "node-redis"]
 #: Each library in the oldest version that the packages declare, and in the newest.
 VERSIONS = [
-    *(f"{name}@{age}" for name in [*PACKAGES, "valkey-py", "valkey-py-asyncio"] for age in ("oldest", "newest")),
+    *(f"{name}@{age}" for name in LIBRARIES for age in ("oldest", "newest")),
     "redis-py-gevent@newest",
+    "java",
 ]
 TAG = "{locks}"
 CONFIG, SERVICE, MANY = f"{TAG}config", f"{TAG}api", 120
@@ -46,15 +51,21 @@ def python_environment(age):
 
 
 class Holder:
-    def __init__(self, directory, client, settings):
-        self.client, self.name = client, f"{TAG}{client}-{next(SERIALS)}"
-        self.output, self.lines_read = directory / self.name, 0
+    def __init__(self, directory, client, settings, name=None):
+        own = f"{TAG}{client}-{next(SERIALS)}"
+        self.client, self.name = client, name or own
+        self.output, self.lines_read = directory / own, 0
         library, _, age = client.partition("@")
-        argument = json.dumps(settings | {"client": library, "age": age, "name": self.name, "many": MANY})
+        settings = settings | {"client": library, "age": age, "name": self.name, "many": MANY}
+        argument = json.dumps(settings)
         environment = None
         if client == "rust":
             argv = [RUST_PROGRAM, self.name, str(settings["ttlMs"]), str(settings["marginMs"])]
             environment = os.environ | {"CAROUSEL_NODE": f"{harness.HOST}:{settings['rustPort']}"}
+        elif client == "java":
+            settings["ports"] = ",".join(map(str, settings["ports"]))
+            properties = [f"-D{name}={value}" for name, value in settings.items()]
+            argv = [*JAVA, "-cp", JAVA_CLASSES, *properties, "carousel.coordination.ScenarioHolder"]
         elif "-py" in library:
             argv = [sys.executable, "-B", HERE / "holder.py", argument]
             environment = python_environment(age) if age else None
@@ -111,14 +122,21 @@ class Holders(list):
 
 
 @contextmanager
-def holding(directory, clients, **settings):
-    """Holders that have their locks, and have written once."""
+def started(directory, clients, name=None, **settings):
+    """Holders that have no lock yet. With a name, all use the same lock."""
     with ExitStack() as stack:
         holders = Holders()
         for client in clients:
-            holders.append(Holder(directory, client, settings))
+            holders.append(Holder(directory, client, settings, name))
             stack.callback(stack.enter_context(holders[-1].child).kill)
         holders.expect("ready")
+        yield holders
+
+
+@contextmanager
+def holding(directory, clients, **settings):
+    """Holders that have their locks, and have written once."""
+    with started(directory, clients, **settings) as holders:
         holders.send("lock")
         for holder in holders:
             holder.token = holder.read_token()

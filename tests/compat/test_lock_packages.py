@@ -6,6 +6,7 @@ import json
 import re
 import shutil
 import sys
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
@@ -66,7 +67,9 @@ def test_the_tarball_installs_and_runs_the_lock_of_the_readme(lone, tmp_path):
     assert_lock_runs("js", pages, lone, tmp_path, "node", "--input-type=module", "-e")
 
 
-def test_the_interface_of_the_node_package(lone, redis_server):
+@contextmanager
+def lossy_relay(lone):
+    """Loses the reply of every 200th batch. For a batch on the key `ends-session`, it also closes the session."""
     replies = itertools.count()
 
     def loses_reply(request):
@@ -79,6 +82,22 @@ def test_the_interface_of_the_node_package(lone, redis_server):
 
     with ClientRelay(lone.port) as relay:
         relay.loses_reply = loses_reply
+        yield relay
+
+
+@contextmanager
+def tls_node(directory):
+    """Yields a node and its authority's file. The certificate is for 127.0.0.1, but not for localhost."""
+    files = Issuer(directory)
+    files.issue("ca")
+    files.issue("node", "ca", (*LEAF, "subjectAltName=IP:127.0.0.1,DNS:other.test"))
+    settings = [word if index % 2 else f"--{word}" for index, word in enumerate(files.settings("node", "ca"))]
+    with harness.carousel(directory, settings=[*settings, "--tls-auth-clients", "no"], tls=True).start() as node:
+        yield node, str(files.path("ca.crt"))
+
+
+def test_the_interface_of_the_node_package(lone, redis_server):
+    with lossy_relay(lone) as relay:
         ports = {"node": lone.port, "lossy": relay.port, "redis": redis_server.port, "unused": harness.free_port()}
         harness.run_tool(["node", HERE / "javascript/coordination.test.mjs", json.dumps(ports)])
 
@@ -128,12 +147,7 @@ def test_the_packages_use_the_tls_passwords_and_database_of_the_client(topology,
 
 def test_a_certificate_for_another_name_is_refused(tmp_path):
     """The packages connect to an address that they have looked up, and must still check the name."""
-    files = Issuer(tmp_path)
-    files.issue("ca")
-    files.issue("node", "ca", (*LEAF, "subjectAltName=IP:127.0.0.1,DNS:other.test"))
-    settings = [word if index % 2 else f"--{word}" for index, word in enumerate(files.settings("node", "ca"))]
-    with harness.carousel(tmp_path, settings=[*settings, "--tls-auth-clients", "no"], tls=True).start() as node:
-        ca = str(files.path("ca.crt"))
+    with tls_node(tmp_path) as (node, ca):
 
         async def read(host):
             client = redis.asyncio.Redis(host=host, port=node.tls_port, ssl=True, ssl_ca_certs=ca)

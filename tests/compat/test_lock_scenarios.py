@@ -1,4 +1,4 @@
-"""One set of faults for the locks, watches and discovery of the Rust client and of the Python and Node.js packages.
+"""One set of faults for the locks, watches and discovery of the Rust client and of the Python, Node.js and Java packages.
 
 Each test runs all client libraries at once. The Rust client has no Sentinel mode, and always gets a client port.
 """
@@ -14,7 +14,7 @@ from redis.crc import key_slot
 import harness
 from client_relay import ClientRelay
 from deployment import OK, databases, primary_of
-from holders import CLIENTS, CONFIG, MANY, PACKAGES, RUST_PROGRAM, TAG, VERSIONS, Holders, holding
+from holders import CLIENTS, CONFIG, MANY, PACKAGES, RUST_PROGRAM, TAG, VERSIONS, Holders, holding, started
 from ports import Client, ask
 from test_platform import require
 
@@ -52,14 +52,16 @@ class Site:
             self.primary, self.slot = primary_of(cluster), databases(cluster.nodes[0])[0]["slot"]
         self.other, self.third = (node for node in cluster.nodes if node is not self.primary)
 
-    def holding(self, timing, clients=CLIENTS, first=None):
+    def addresses(self, first=None):
         """A client that can find other nodes starts at the primary, which is the node that fails."""
         first = first or (self.other if self.topology == "address" else self.primary)
         ports = [first.port]
         if self.topology == "sentinel":
             ports = [node.sentinel_port for node in (self.primary, self.other, self.third)]
-        settings = {"topology": self.topology, "ports": ports, "rustPort": first.port}
-        return holding(self.cluster.directory, clients, **settings, **timing)
+        return {"topology": self.topology, "ports": ports, "rustPort": first.port}
+
+    def holding(self, timing, clients=CLIENTS, first=None):
+        return holding(self.cluster.directory, clients, **self.addresses(first), **timing)
 
     def rival(self, holders):
         return Rival(self.other.proxy_port, holders)
@@ -144,6 +146,24 @@ def test_the_rust_client_takes_part():
 @topologies("cluster")
 def test_holders_and_waiters_outlast_a_failed_primary(site, fault):
     assert_locks_outlast(site, getattr(site.primary, fault))
+
+
+@topologies("address")
+def test_one_lock_passes_through_all_languages_in_order_and_through_a_failover(site):
+    name = f"{TAG}shared"
+    with started(site.cluster.directory, CLIENTS, name, **site.addresses(), **LONG) as holders:
+        for count, holder in enumerate(holders, 1):
+            holder.send("lock")
+            harness.eventually("it is queued", lambda n=count: ask(site.other.proxy_port, "ZCARD", name) == n)
+        site.primary.kill()
+        token = 0
+        for count, holder in enumerate(holders, 1):
+            token, previous = holder.read_token(), token
+            assert token > previous
+            holder.send("write")
+            assert holder.read() == f"written {count}"
+            assert not any(other.unread() for other in holders)
+            holder.send("release")
 
 
 @topologies(None)

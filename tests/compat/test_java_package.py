@@ -1,0 +1,56 @@
+"""The library in client/java: its JUnit tests against servers, and its jar."""
+
+import re
+import shutil
+import socketserver
+import threading
+from contextlib import contextmanager
+
+import harness
+from holders import JAVA, JAVA_CLASSES
+from test_lock_packages import ROOT, lossy_relay, run_in, tls_node
+
+JUNIT = [
+    *(f"junit-jupiter-{part}" for part in ("api", "engine")),
+    *(f"junit-platform-{part}" for part in ("commons", "console", "engine", "launcher", "reporting")),
+    *("opentest4j", "picocli", "open-test-reporting-events", "open-test-reporting-schema"),
+]
+
+
+class Garbage(socketserver.BaseRequestHandler):
+    def handle(self):
+        self.request.recv(4096)
+        self.request.sendall(b"HTTP/1.1 400 Bad Request\r\n\r\n")
+
+
+@contextmanager
+def garbage_port():
+    with socketserver.TCPServer((harness.HOST, harness.free_port()), Garbage) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        try:
+            yield server.server_address[1]
+        finally:
+            server.shutdown()
+
+
+def test_the_junit_tests_pass(lone, redis_server, tmp_path):
+    with lossy_relay(lone) as relay, garbage_port() as garbage, tls_node(tmp_path) as (secure, ca):
+        ports = {"node": lone.port, "lossy": relay.port, "redis": redis_server.port, "unused": harness.free_port()}
+        properties = [f"-D{name}={value}" for name, value in ports.items()]
+        properties += [f"-Dgarbage={garbage}", f"-Dtls={secure.tls_port}", f"-Dca={ca}"]
+        path = ":".join([str(JAVA_CLASSES), *(f"/usr/share/java/{jar}.jar" for jar in JUNIT)])
+        launcher = ["org.junit.platform.console.ConsoleLauncher", "--select-package", "carousel.coordination"]
+        report = run_in(tmp_path, *JAVA, "-cp", path, *properties, *launcher, "--fail-if-no-tests")
+    assert " 0 containers skipped" in report and " 0 tests skipped" in report, report
+
+
+def test_maven_builds_a_jar_offline_that_runs_the_lock_of_the_readme(lone, tmp_path):
+    source = shutil.copytree(ROOT / "client/java", tmp_path / "source", ignore=shutil.ignore_patterns("target"))
+    # Maven writes into its repository, so it gets a copy.
+    repository = shutil.copytree("/usr/share/maven-repo", tmp_path / "repository", ignore_dangling_symlinks=True)
+    run_in(source, "mvn", "-B", "-q", "--offline", f"-Dmaven.repo.local={repository}", "-Pdebian", "package")
+    program = re.search(r"```java\n(.*?)```", (source / "README.md").read_text(), re.DOTALL)[1]
+    (tmp_path / "Report.java").write_text(program.replace("7000", str(lone.port)))
+    (jar,) = source.glob("target/*.jar")
+    run_in(tmp_path, *JAVA, "-cp", jar, "Report.java")
+    assert harness.call(lone.port, "GET", "report:state") == b"$4\r\ndone\r\n"

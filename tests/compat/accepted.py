@@ -82,7 +82,6 @@ OPTIONS_LEFT_OUT = {
 
 #: Options of Redis 8 and Valkey that Carousel does not have.
 NEWER_OPTIONS_ABSENT = {
-    ("XADD", "IDMP IDMPAUTO"): "since Redis 8.6",
     ("GEOSEARCH", "BYPOLYGON"): "only in Valkey",
     ("GEOSEARCHSTORE", "BYPOLYGON"): "only in Valkey",
 }

@@ -101,8 +101,8 @@ def test_streams_with_producers_and_released_entries_arrive(place, target, way):
         }
         report = moments.report(target, "import", *arguments[way], "--verify")
     assert streams_in(target) == streams_in(origin)
-    for feature, key in (("IDMP", '"orders"'), ("XNACK", '"mails"')):
-        assert any(feature in note and key in note for note in report["notes"])
+    assert any("IDMP" in note and '"orders"' in note for note in report["notes"])
+    assert call(target, "XPENDING", "mails", "workers") == call(origin, "XPENDING", "mails", "workers")
 
 
 def test_a_released_entry_that_was_deleted_stays_pending(origin, target):

@@ -177,6 +177,7 @@ command_ids! {
     JsonDebug Module
     FtCreate FtAlter FtDropIndex FtAliasAdd FtAliasUpdate FtAliasDel FtList FtInfo FtSearch FtAggregate FtCursor
     FtTagVals FtConfig FtHybrid
+    IncrEx XNack XCfgSet
 }
 
 impl CommandId {
@@ -494,6 +495,8 @@ const fn table() -> [CommandSpec; COMMAND_COUNT] {
         ("json", extensions::ROWS),
         ("json", extensions::CONTAINERS),
         ("search", search::ROWS),
+        ("string", strings::LATER_ROWS),
+        ("stream", streams::LATER_ROWS),
     ];
     let mut table = [strings::ROWS[0]; COMMAND_COUNT];
     let (mut file, mut count) = (0, 0);

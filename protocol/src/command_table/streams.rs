@@ -65,6 +65,16 @@ pub(super) const ROWS: &[CommandSpec] = &[
         .docs("8.2.0", "Acknowledges entries for a group and removes them from the stream."),
 ];
 
+/// Their ids come after those of released versions.
+pub(super) const LATER_ROWS: &[CommandSpec] = &[
+    command(CommandId::XNack, "XNACK", AtLeast(7), Keys::FIRST, Place::Key, FAST_WRITE)
+        .access(&[Update])
+        .docs("8.8.0", "Takes pending entries from their consumer, so that any other can claim them at once."),
+    command(CommandId::XCfgSet, "XCFGSET", AtLeast(2), Keys::FIRST, Place::Key, FAST_WRITE)
+        .access(&[Update])
+        .docs("8.6.0", "Sets what a stream remembers of its idempotent producers."),
+];
+
 const XGROUP: &[SubcommandSpec] = &[
     subcommand("CREATE", AtLeast(5), Place::Key, GROWING)
         .keys(Keys::SECOND, &[Insert])

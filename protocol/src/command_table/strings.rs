@@ -64,3 +64,9 @@ pub(super) const ROWS: &[CommandSpec] = &[
     command(CommandId::Lcs, "LCS", AtLeast(3), Keys::FIRST_TWO, Place::Key, READ)
         .docs("7.0.0", "Compares two strings and reports the longest subsequence that they share."),
 ];
+
+/// Their ids come after those of released versions.
+pub(super) const LATER_ROWS: &[CommandSpec] = &[
+    command(CommandId::IncrEx, "INCREX", AtLeast(2), Keys::FIRST, Place::Key, FAST_GROWING)
+        .docs("8.8.0", "Adds to a number within bounds, and can set its expiry. A missing key counts as 0."),
+];

@@ -122,9 +122,9 @@ impl Connection {
         }
         if matches!(
             spec.id,
-            CommandId::CoOpen | CommandId::CoClose | CommandId::FlushAll | CommandId::FlushDb
+            CommandId::CoOpen | CommandId::CoClose | CommandId::FlushAll | CommandId::FlushDb | CommandId::IncrEx | CommandId::XNack | CommandId::XCfgSet | CommandId::XAdd
         ) {
-            self.handle.enter_own().core.config.admit_session_options(spec.id, argv)?;
+            self.handle.enter_own().core.config.admit_recent_command(spec.id, argv)?;
         }
         if self.session.is_resp2_subscriber()
             && let Some(text) = carousel_admin::pubsub::refusal(spec, argv)

@@ -7,7 +7,7 @@ from families.hyperloglog import HyperLogLog
 from families.pubsub import PubSub
 from families.scripts import Functions, Lua, Scripts
 from families.streams import Streams
-from families.strings import ConditionalStrings, ValkeyStrings
+from families.strings import ConditionalStrings, Counters, ValkeyStrings
 
 #: Families in which each request has one reply.
 REQUEST_REPLY = [
@@ -17,6 +17,7 @@ REQUEST_REPLY = [
     HyperLogLog,
     Geo,
     ConditionalStrings,
+    Counters,
     ValkeyStrings,
     Scripts,
     Lua,

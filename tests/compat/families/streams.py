@@ -11,9 +11,12 @@ from generator import FAR_MS
 
 REFERENCES = "[KEEPREF | DELREF | ACKED]"
 TRIM = "MAXLEN [=] length | MINID [=] early_id | MAXLEN ~ 1000 [LIMIT count] | MINID ~ 0 [LIMIT count]"
-#: Fields of XINFO that hold a time, and fields that describe the storage or features that Carousel does not have.
+#: Fields of XINFO that hold a time, and fields that describe the storage.
 TIME_FIELDS = {b"idle", b"inactive", b"seen-time", b"active-time"}
-IGNORED_FIELDS = re.compile(rb"radix-tree-.*|idmp-.*|[pi]ids-.*|nacked-count")
+IGNORED_FIELDS = re.compile(rb"radix-tree-.*")
+#: Carousel leaves these out for a stream that does not use their features.
+UNUSED = {b"idmp-duration": 100, b"idmp-maxsize": 100, b"nacked-count": 0}
+UNUSED |= dict.fromkeys([b"pids-tracked", b"iids-tracked", b"iids-added", b"iids-duplicates"], 0)
 SLACK_MS = 30_000
 STARTED_MS = time.time() * 1_000
 
@@ -22,6 +25,8 @@ class Streams(Family):
     FORMS = f"""
         XADD r [NOMKSTREAM] (* | next_id | next_ms) <field value>
         XADD r [NOMKSTREAM] {REFERENCES} [{TRIM}] (* | next_id) <field value>
+        XADD r [NOMKSTREAM] (IDMP consumer message | IDMPAUTO consumer) [MAXLEN length] * <field value>
+        XCFGSET r [IDMP-DURATION remembered_s] [IDMP-MAXSIZE remembered]
         XLEN r
         XRANGE r start end [COUNT count]
         XREVRANGE r end start [COUNT count]
@@ -39,6 +44,7 @@ class Streams(Family):
         XREADGROUP GROUP_ group consumer [COUNT count] [BLOCK 1] [NOACK] STREAMS_ deliver_from
         XACK r group <id>
         XACKDEL r group {REFERENCES} IDS_ ids
+        XNACK r group (SILENT | FAIL | FATAL) IDS_ ids [RETRYCOUNT count] [FORCE]
         XPENDING r group
         XPENDING r group [IDLE min_idle] start end positive [consumer]
         XCLAIM r group consumer min_idle <id> [IDLE idle | TIME past] [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID id]
@@ -76,6 +82,15 @@ class Streams(Family):
 
     def consumer(self):
         return self.dice.choice((b"alice", b"bob", b"carol"))
+
+    def message(self):
+        return self.dice.choice((b"m1", b"m2", b"m3", b"m4"))
+
+    def remembered_s(self):
+        return self.dice.choice((b"100", b"5000", b"86401"))
+
+    def remembered(self):
+        return self.dice.choice((b"2", b"3", b"100", b"10001"))
 
     def next_id(self):
         self.last_ms += 1
@@ -172,6 +187,6 @@ def information(reply):
             value = each(value, pending_entry)
         elif name[1] in (b"groups", b"consumers"):
             value = each(value, information)
-        if not IGNORED_FIELDS.fullmatch(name[1]):
+        if not IGNORED_FIELDS.fullmatch(name[1]) and not (name[1] in UNUSED and int(value[1]) == UNUSED[name[1]]):
             fields += [name, value]
     return kind, fields

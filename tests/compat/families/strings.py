@@ -1,4 +1,4 @@
-"""Conditional writes and deletions of strings."""
+"""Conditional writes and deletions of strings, and counters with bounds."""
 
 from families.base import Family, after
 
@@ -39,6 +39,34 @@ class ConditionalStrings(Family):
             return False
         # A missing or extra argument could make the value 5 a time to live.
         return b"5" not in after(words, b"EX") + after(words, b"PX")
+
+
+class Counters(Family):
+    TIMES = "[EX seconds | PX milliseconds | EXAT later | PXAT later_ms | PERSIST] [ENX]"
+    FORMS = f"""
+        INCREX n [BYINT amount] [SATURATE] [LBOUND lower] [UBOUND upper] {TIMES}
+        INCREX n BYFLOAT half [SATURATE] [LBOUND lower] [UBOUND upper] {TIMES}
+    """
+    COMPANIONS = f"""
+        SET n amount
+        GET n
+        PEXPIRETIME n
+        DEL n
+        {Family.COMPANIONS}
+    """
+
+    def amount(self):
+        return b"%d" % self.dice.choice((0, 1, -1, 7, -20, 2**63 - 1, -(2**63)))
+
+    def lower(self):
+        return self.dice.choice((b"-8", b"0", b"0", b"6"))
+
+    def upper(self):
+        return self.dice.choice((b"-2", b"7", b"12", b"12"))
+
+    def is_comparable(self, words):
+        # A missing or extra argument could make an amount a time to live.
+        return not any(time.isdigit() and 0 < int(time) < 50 for time in after(words, b"EX") + after(words, b"PX"))
 
 
 class ValkeyStrings(ConditionalStrings):

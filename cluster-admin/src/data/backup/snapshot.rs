@@ -228,6 +228,11 @@ impl Output<'_> {
             file.write(|writer| writer.aux(REVISION_FIELD, format!("{slot} {revision}").as_bytes()))?;
         }
         let (contents, mut payload) = (&mut self.contents, Vec::new());
+        // A backup keeps all that Carousel holds, and an export what its reader can.
+        let version = match self.coordination {
+            Some(_) => rdb::VERSION_WITH_RELEASES,
+            None => self.reader.flavour.rdb_version(),
+        };
         for (database, table) in tables.tables_of(slot) {
             for entry in table.iter() {
                 if change.is_stray(slot, database, entry.key()) {
@@ -241,7 +246,7 @@ impl Output<'_> {
                 }
                 let mut write = |file: &mut RdbFile<'_>, value, expires_at_ms| {
                     payload.clear();
-                    rdb::save_for(self.reader.flavour.rdb_version(), value, &mut payload);
+                    rdb::save_for(version, value, &mut payload);
                     file.write(|writer| {
                         writer.key(database.get().into(), entry.key(), expires_at_ms, &payload)
                     })

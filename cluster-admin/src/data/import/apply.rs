@@ -43,7 +43,6 @@ enum Sent {
         written: Range<usize>,
         reports_fields: bool,
         is_removal: bool,
-        is_release: bool,
     },
 }
 
@@ -104,7 +103,7 @@ impl Applier {
                 self.import.indexes_changed.set(true);
                 self.count_write();
             }
-            Step::Stream(command) => Box::pin(self.translate(args[1], command, offset)).await?,
+            Step::Stream(command) => self.translate(args[1], command, offset),
             Step::FlushAll => Box::pin(self.flush(None, offset)).await?,
             Step::FlushDatabase => Box::pin(self.flush(Some(database), offset)).await?,
             Step::Swap(one, other) => Box::pin(self.swap(one, other, args, offset)).await?,
@@ -160,7 +159,6 @@ impl Applier {
                 written: written.clone(),
                 reports_fields: write.fields == FieldUse::Reported,
                 is_removal: write.is_removal,
-                is_release: write.is_release,
             });
         } else {
             self.recopy_later(&keys[written.clone()], offset);
@@ -174,38 +172,11 @@ impl Applier {
         }
     }
 
-    async fn translate(&mut self, key: &[u8], command: Newer<'_>, offset: u64) -> Result<()> {
-        self.import.streams.add_command(self.database, key, &command);
-        let write = Write::of_key(self.database, key, How::Replay);
+    fn translate(&mut self, key: &[u8], command: Newer<'_>, offset: u64) {
+        self.import.streams.add(self.database, key);
         match command {
             Newer::Producers => self.count_write(),
-            Newer::Add(args) => self.write(&write, &args, offset),
-            Newer::Release(release) => {
-                let write = Write { is_release: true, ..write };
-                for id in &release.ids {
-                    let pending = match release.inquiry(id) {
-                        Some(request) => Some(self.read(key, &request).await?),
-                        None => None,
-                    };
-                    let claim = release.claim(id, pending.as_ref());
-                    self.write(&write, &claim.iter().map(Vec::as_slice).collect::<Vec<_>>(), offset);
-                }
-            }
-        }
-        Ok(())
-    }
-
-    /// Reads from the target after all commands that were taken. If that fails, the key is copied again.
-    async fn read(&mut self, key: &[u8], request: &[&[u8]]) -> Result<Reply> {
-        self.send().await?;
-        let mut batch = Batch::default();
-        batch.push(self.database, key, request);
-        match self.pipeline.send(&batch).await?.pop() {
-            Some(Outcome::Reply(reply)) if reply.as_error().is_none() => Ok(reply),
-            _ => {
-                self.stale.mark_dirty(self.database, key);
-                Ok(Reply::Null)
-            }
+            Newer::Add(args) => self.write(&Write::of_key(self.database, key, How::Replay), &args, offset),
         }
     }
 
@@ -241,11 +212,10 @@ impl Applier {
                         self.stale.mark_dirty(database, &key);
                     }
                 }
-                Sent::Command { keys, written, reports_fields, is_removal, is_release } => {
+                Sent::Command { keys, written, reports_fields, is_removal } => {
                     let is_in_doubt = outcome == Outcome::Lost
                         || outcome.error().is_some()
                         || (reports_fields && integers(&outcome).any(|code| code == -2))
-                        || (is_release && outcome == Outcome::Reply(Reply::Array(Vec::new())))
                         || keys.iter().any(|(database, key)| self.stale.is_dirty(*database, key));
                     if is_in_doubt {
                         keys[written]

@@ -47,8 +47,6 @@ pub(super) struct Write<'a> {
     pub(super) fields: FieldUse<'a>,
     /// Whether it removes something, and replies 0 if that was gone already.
     pub(super) is_removal: bool,
-    /// Whether it stands in for an `XNACK`. If it claims no entry, its effect may differ.
-    pub(super) is_release: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,7 +78,6 @@ impl<'a> Write<'a> {
             expiry: None,
             fields: FieldUse::None,
             is_removal: false,
-            is_release: false,
         }
     }
 }
@@ -183,7 +180,7 @@ fn write<'a>(spec: &CommandSpec, database: u64, args: &[&'a [u8]]) -> Option<Wri
         | Id::HExpire
         | Id::HPExpire
         | Id::HGetEx => How::Recopy,
-        Id::SPop | Id::XAutoClaim | Id::IncrByFloat | Id::HIncrByFloat | Id::Migrate => How::Recopy,
+        Id::SPop | Id::XAutoClaim | Id::IncrEx | Id::IncrByFloat | Id::HIncrByFloat | Id::Migrate => How::Recopy,
         Id::Sort | Id::GeoSearchStore | Id::GeoRadius | Id::GeoRadiusByMember => How::Recopy,
         // The payload may be too long, or have expiring fields.
         Id::Restore | Id::RestoreAsking => How::Recopy,
@@ -202,7 +199,7 @@ fn write<'a>(spec: &CommandSpec, database: u64, args: &[&'a [u8]]) -> Option<Wri
         Id::HSetEx => (is_timed.then_some(Expiry::Fields), FieldUse::None),
         _ => (is_timed.then_some(Expiry::Key), FieldUse::None),
     };
-    Some(Write { keys, written, how, expiry, fields, is_removal: spec.id == Id::HDel, is_release: false })
+    Some(Write { keys, written, how, expiry, fields, is_removal: spec.id == Id::HDel })
 }
 
 /// Whether a JSON command has only a path of names and indices, which all implementations read alike.

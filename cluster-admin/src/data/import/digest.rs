@@ -16,7 +16,8 @@ pub(super) struct Digest {
 }
 
 /// Hash fields that expire before `horizon_ms` are left out. So is what Redis does not replicate exactly: the idle times of
-/// consumers, their delivery times, a group's `entries-read`, and the cached count of a HyperLogLog.
+/// consumers, their delivery times, a group's `entries-read`, and the cached count of a HyperLogLog. The producers of a stream
+/// are left out too.
 pub(super) fn digest(payload: &[u8], horizon_ms: u64) -> Result<Digest, LoadError> {
     let mut digest = Digest::default();
     // For a stream: the hashes of the current group and consumer.
@@ -50,13 +51,17 @@ pub(super) fn digest(payload: &[u8], horizon_ms: u64) -> Result<Digest, LoadErro
                     }
                     StreamPart::Consumer(name, _) => {
                         consumer = hash((group, name));
-                        // It stays in the target when its last entry is claimed, and the source never had it.
+                        // It stands in for `XNACK` on an older server, and stays when its last entry is claimed.
                         if name == rdb::RELEASED_CONSUMER.as_bytes() {
                             return Ok(());
                         }
                         consumer
                     }
                     StreamPart::Pending(delivery) => hash((consumer, delivery.id.to_bytes())),
+                    StreamPart::Released(release) => {
+                        hash((hash((group, rdb::RELEASED_CONSUMER.as_bytes())), release.id.to_bytes()))
+                    }
+                    StreamPart::Message(_) | StreamPart::Idempotence(_) => return Ok(()),
                 };
                 ("stream", hash)
             }

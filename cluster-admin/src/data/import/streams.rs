@@ -1,11 +1,12 @@
-//! Translates the stream commands of Redis 8 that Carousel lacks, and reports which streams were adapted.
+//! Translates what Redis replicates of idempotent producers, and reports the streams that have some.
+//!
+//! Redis sends such an `XADD` with the id that it has chosen, which no client may do. It also has its own names for the
+//! messages of `IDMPAUTO`. So the target cannot recognise every message that the source remembers.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
 
-use carousel_client::Reply;
-use carousel_protocol::resp::number::parse_i64;
-use carousel_store::rdb::{self, RELEASED_CONSUMER};
+use carousel_store::rdb;
 
 use crate::data::loader::Refusal;
 
@@ -16,26 +17,8 @@ const NAMED_MAX: usize = 10;
 pub(super) enum Newer<'a> {
     /// An `XADD` of an idempotent producer, without that option.
     Add(Vec<&'a [u8]>),
-    /// It changes only what the source knows of a stream's producers.
+    /// It changes only which messages the source remembers.
     Producers,
-    Release(Release<'a>),
-}
-
-/// An `XNACK`. Each entry is claimed by [`RELEASED_CONSUMER`] instead.
-#[derive(Debug, PartialEq)]
-pub(super) struct Release<'a> {
-    key: &'a [u8],
-    group: &'a [u8],
-    pub(super) ids: Vec<&'a [u8]>,
-    count: DeliveryCount,
-    is_forced: bool,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq)]
-enum DeliveryCount {
-    Kept,
-    Decremented,
-    Set(i64),
 }
 
 impl<'a> Newer<'a> {
@@ -44,11 +27,8 @@ impl<'a> Newer<'a> {
         let [name, _key, ..] = args else { return None };
         if name.eq_ignore_ascii_case(b"XADD") {
             Self::parse_add(args)
-        } else if name.eq_ignore_ascii_case(b"XNACK") {
-            Release::parse(args).map(Self::Release)
         } else {
-            (name.eq_ignore_ascii_case(b"XCFGSET") || name.eq_ignore_ascii_case(b"XIDMPRECORD"))
-                .then_some(Self::Producers)
+            name.eq_ignore_ascii_case(b"XIDMPRECORD").then_some(Self::Producers)
         }
     }
 
@@ -73,125 +53,34 @@ impl<'a> Newer<'a> {
     }
 }
 
-impl<'a> Release<'a> {
-    fn parse(args: &[&'a [u8]]) -> Option<Self> {
-        let [_, key, group, mode, options @ ..] = args else { return None };
-        let count = match &mode.to_ascii_uppercase()[..] {
-            b"SILENT" => DeliveryCount::Decremented,
-            b"FAIL" => DeliveryCount::Kept,
-            b"FATAL" => DeliveryCount::Set(i64::MAX),
-            _ => return None,
-        };
-        let mut release = Self { key, group, ids: Vec::new(), count, is_forced: false };
-        let mut words = options.iter().copied();
-        while let Some(option) = words.next() {
-            match &option.to_ascii_uppercase()[..] {
-                b"IDS" => {
-                    let count = usize::try_from(parse_i64(words.next()?)?).ok()?;
-                    release.ids.extend(words.by_ref().take(count));
-                }
-                b"RETRYCOUNT" => release.count = DeliveryCount::Set(parse_i64(words.next()?)?),
-                b"FORCE" => release.is_forced = true,
-                _ => return None,
-            }
-        }
-        Some(release)
-    }
-
-    /// The request for an entry's delivery count, if [`Self::claim`] needs its reply.
-    pub(super) fn inquiry(&self, id: &'a [u8]) -> Option<[&'a [u8]; 6]> {
-        let is_needed =
-            self.count == DeliveryCount::Decremented || self.count == DeliveryCount::Kept && self.is_forced;
-        is_needed.then_some([b"XPENDING", self.key, self.group, id, id, b"1"])
-    }
-
-    /// The command that releases one entry. `pending` is the reply to [`Self::inquiry`].
-    pub(super) fn claim(&self, id: &[u8], pending: Option<&Reply>) -> Vec<Vec<u8>> {
-        let count_in = |reply: &Reply| reply.as_array()?.first()?.as_array()?.get(3)?.as_integer();
-        let before = pending.map(|reply| count_in(reply).unwrap_or(0));
-        let count = match self.count {
-            DeliveryCount::Kept => before,
-            DeliveryCount::Decremented => before.map(|count| (count - 1).max(0)),
-            DeliveryCount::Set(count) => Some(count),
-        };
-        let words: [&[u8]; 9] = [
-            b"XCLAIM",
-            self.key,
-            self.group,
-            RELEASED_CONSUMER.as_bytes(),
-            b"0",
-            id,
-            b"TIME",
-            b"0",
-            b"JUSTID",
-        ];
-        let mut command = Vec::from(words.map(Vec::from));
-        if let Some(count) = count {
-            command.extend([b"RETRYCOUNT".to_vec(), count.to_string().into_bytes()]);
-        }
-        if self.is_forced {
-            command.push(b"FORCE".to_vec());
-        }
-        command
-    }
-}
-
-/// The streams that differ from the source's, because Carousel lacks one of their features.
+/// The first few streams with idempotent producers, and one more if there are others.
 #[derive(Default)]
-pub(super) struct AdaptedStreams {
-    with_producers: Names,
-    with_released: Names,
-}
+pub(super) struct AdaptedStreams(Mutex<BTreeSet<String>>);
 
 impl AdaptedStreams {
     /// Looks at a value of any type that is copied whole.
     pub(super) fn add_value(&self, database: u64, key: &[u8], payload: &[u8]) {
-        let extras = rdb::stream_extras(payload);
-        if extras.has_producers {
-            self.with_producers.add(database, key);
-        }
-        if extras.has_released {
-            self.with_released.add(database, key);
+        if rdb::has_producers(payload) {
+            self.add(database, key);
         }
     }
 
-    pub(super) fn add_command(&self, database: u64, key: &[u8], command: &Newer<'_>) {
-        match command {
-            Newer::Add(_) | Newer::Producers => self.with_producers.add(database, key),
-            Newer::Release(_) => self.with_released.add(database, key),
-        }
-    }
-
-    pub(super) fn notes(&self) -> impl Iterator<Item = String> {
-        let producers = self.with_producers.list().map(|names| {
-            format!(
-                "Carousel has no XADD with IDMP, so the ids of idempotent producers were dropped from {names}"
-            )
-        });
-        let released = self.with_released.list().map(|names| {
-            format!("Carousel has no XNACK, so released entries were given to the consumer {RELEASED_CONSUMER} in {names}")
-        });
-        producers.into_iter().chain(released)
-    }
-}
-
-/// The first few keys, and one more if there are others.
-#[derive(Default)]
-struct Names(Mutex<BTreeSet<String>>);
-
-impl Names {
-    fn add(&self, database: u64, key: &[u8]) {
+    pub(super) fn add(&self, database: u64, key: &[u8]) {
         let mut names = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if names.len() <= NAMED_MAX {
             names.insert(format!("\"{}\" (database {database})", Refusal::new(database, key, "").key));
         }
     }
 
-    fn list(&self) -> Option<String> {
+    pub(super) fn notes(&self) -> impl Iterator<Item = String> {
         let names = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let shown: Vec<_> = names.iter().take(NAMED_MAX).map(String::as_str).collect();
+        let shown = names.iter().take(NAMED_MAX).map(String::as_str).collect::<Vec<_>>().join(", ");
         let rest = if names.len() > NAMED_MAX { " and other streams" } else { "" };
-        (!shown.is_empty()).then(|| shown.join(", ") + rest)
+        let note = format!(
+            "the import does not keep all ids of idempotent producers (IDMP, IDMPAUTO), so repeating an earlier XADD may \
+             add a second entry to {shown}{rest}"
+        );
+        (!names.is_empty()).then_some(note).into_iter()
     }
 }
 

@@ -1,20 +1,19 @@
 //! The commands that write a large stream. Pure.
 //!
 //! Only `RESTORE` can set a consumer's idle times, or make a deleted entry pending. So the first command restores a
-//! *skeleton*: the stream's groups, consumers and pending entries, without any entry. `XADD` then adds the entries, and
+//! *skeleton*: the stream's groups, consumers, pending entries and producers, without any entry. `XADD` then adds the entries, and
 //! `XSETID` sets the counters.
 //!
-//! The skeleton has a bounded size. What does not fit follows as `XGROUP` and `XCLAIM`, which reset the idle times of
+//! Apart from producers and released entries, the skeleton has a bounded size. What does not fit follows as `XGROUP` and `XCLAIM`, which reset the idle times of
 //! those consumers. `XCLAIM` needs its entry, so a deleted entry gets a *placeholder*, which is removed afterwards.
 
 use std::collections::BTreeSet;
 
 use carousel_store::rdb::{self, LoadError, Part, StreamPart};
-use carousel_store::{ConsumerTimes, Delivery, GroupCursor, Stream, StreamHeader, StreamId, Value};
+use carousel_store::{ConsumerTimes, Delivery, GroupCursor, Release, Stream, StreamHeader, StreamId, Value};
 
 /// The first byte of a stream's payload for Redis 7.0, which reads no later kind.
 const KIND_WITHOUT_ACTIVE_TIMES: u8 = 19;
-const VERSION_WITH_ACTIVE_TIMES: u16 = 11;
 
 /// The most that each takes in a payload, apart from its name.
 const GROUP_BYTES: usize = 50;
@@ -41,8 +40,8 @@ pub(super) fn write(
     emit: &mut Emit<'_>,
 ) -> Result<(), LoadError> {
     let mut outline = Outline::read(payload)?;
-    let version =
-        if payload[0] == KIND_WITHOUT_ACTIVE_TIMES { rdb::VERSION } else { VERSION_WITH_ACTIVE_TIMES };
+    // The skeleton gets the oldest kind that holds it, so a server that reads the payload reads that too.
+    let version = if payload[0] == KIND_WITHOUT_ACTIVE_TIMES { rdb::VERSION } else { rdb::VERSION_WITH_RELEASES };
     let mut deleted = outline.pending_ids();
     if !deleted.is_empty() {
         each_part(payload, |part| {
@@ -71,6 +70,10 @@ struct Outline {
     first_id: Option<StreamId>,
     groups: Vec<(Vec<u8>, GroupCursor)>,
     consumers: Vec<Consumer>,
+    /// Each with an index into `groups`.
+    released: Vec<(usize, Release)>,
+    /// Has only the producers.
+    skeleton: Stream,
 }
 
 struct Consumer {
@@ -106,6 +109,9 @@ impl Outline {
                 StreamPart::Pending(delivery) => {
                     outline.consumers.last_mut().expect("its consumer comes first").pending.push(delivery);
                 }
+                StreamPart::Released(release) => outline.released.push((outline.groups.len() - 1, release)),
+                StreamPart::Message(message) => outline.skeleton.producers_mut().remember(message),
+                StreamPart::Idempotence(all) => outline.skeleton.producers_mut().idempotence = all,
             }
             Ok(())
         })?;
@@ -122,7 +128,7 @@ impl Outline {
     fn take_skeleton(&mut self, deleted: &BTreeSet<StreamId>, bytes_max: usize) -> Stream {
         let mut bytes_left = bytes_max;
         let mut reserve = |bytes| bytes_left.checked_sub(bytes).map(|left| bytes_left = left).is_some();
-        let mut skeleton = Stream::default();
+        let mut skeleton = std::mem::take(&mut self.skeleton);
         // A server may refuse or correct a group that has read more entries than were added.
         skeleton.header.entries_added =
             self.groups.iter().filter_map(|(_, cursor)| cursor.entries_read).max().unwrap_or(0);
@@ -130,6 +136,11 @@ impl Outline {
             if reserve(GROUP_BYTES + name.len()) {
                 skeleton.set_group(name, *cursor);
             }
+        }
+        for (group, release) in std::mem::take(&mut self.released) {
+            let (group, cursor) = &self.groups[group];
+            skeleton.set_group(group, *cursor);
+            skeleton.change_group(group, |group| group.release(release));
         }
         // In this order, the most consumers keep their idle times.
         self.consumers.sort_by_key(|consumer| consumer.pending.len());

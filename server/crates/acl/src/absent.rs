@@ -6,7 +6,7 @@
 const NAMES: [(&str, &str); 15] = [
     (
         "",
-        "commandlog hotkeys increx pfdebug pfselftest psync replconf sflush sync trimslots xcfgset xidmprecord xnack",
+        "commandlog hotkeys pfdebug pfselftest psync replconf sflush sync trimslots xidmprecord",
     ),
     ("@", "array timeseries"),
     (

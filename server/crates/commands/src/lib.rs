@@ -37,6 +37,7 @@ pub use data::coordination::{
     version_tracked_writes, writes_lock,
 };
 pub use data::database::is_flush;
+pub use data::stream::names_producer;
 pub use data::dump::{DumpPosition, PAYLOAD_BYTES_MAX, dump_piece};
 pub use data::exec::{Exec, LogRoom, execute};
 pub use data::home::{home_of, slots_of_keys};

@@ -306,8 +306,6 @@ pub const FOREIGN: &[ForeignSetting] = &[
         "sockets are not marked for firewall or routing rules",
     )
     .fixed(),
-    row("stream-idmp-duration", "100", Integer(0, LONG)),
-    row("stream-idmp-maxsize", "100", Integer(0, LONG)),
     row("stream-node-max-bytes", "4096", Memory(0, LONG)),
     row("stream-node-max-entries", "100", Integer(0, LONG)),
     row("supervised", "no", OneOf(&["upstart", "systemd", "auto", "no"])).fixed(),

@@ -41,7 +41,7 @@ use carousel_commands::{EventClasses, Order, Scope, Tracking};
 use carousel_protocol::PEER_PORT_OFFSET;
 pub use carousel_runtime::{Pinning, RuntimeChoice};
 pub use carousel_shard::EndpointType;
-use carousel_store::Packing;
+use carousel_store::{Packing, Window};
 use carousel_tls::TlsSettings;
 use carousel_wal::SyncPolicy;
 pub use change::{NOT_BOUND, SettingsChange};
@@ -186,6 +186,8 @@ with_blank! {
         pub active_defrag_cycle_us: u64,
         /// Up to where collections but lists are packed; see [`Self::packing`].
         pub packing: Packing,
+        /// What streams remember of idempotent producers, as it was set.
+        pub window: Window,
         /// Up to where lists are: so many elements or, if negative, 4 to 64 KiB.
         pub list_max_listpack_size: i64,
         /// Least level that is logged.

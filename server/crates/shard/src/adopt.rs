@@ -86,9 +86,9 @@ impl Shard {
         if has_new_modes {
             self.adopt_modes(&state.databases);
         }
-        self.tables.refuse_extensions(
-            state.require(Feature::Extensions).err().map(|error| format!("ERR {error}").into()),
-        );
+        let refusal = |feature| state.require(feature).err().map(|error| format!("ERR {error}").into());
+        self.tables.write_rules.extensions_refusal = refusal(Feature::Extensions);
+        self.tables.write_rules.queue_commands_refusal = refusal(Feature::QueueCommands);
         self.upkeep().adopt_hash_seed();
         self.replica.recheck_copies();
         self.turn.news = true;

@@ -166,7 +166,7 @@ impl Shard {
         if request.spec.id.is_coordination() {
             self.config.require(Feature::Coordination)?;
             if matches!(request.spec.id, CommandId::CoOpen | CommandId::CoClose) {
-                self.config.admit_session_options(request.spec.id, request.argv)?;
+                self.config.admit_recent_command(request.spec.id, request.argv)?;
             }
         }
 

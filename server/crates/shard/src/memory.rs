@@ -46,7 +46,7 @@ use carousel_commands::{
     EffectSink, Evicted, EvictionRules, Now, Removal, Scope, StepBounds, Tables, Tracking,
 };
 use carousel_protocol::SlotId;
-use carousel_store::Packing;
+use carousel_store::{Packing, Window};
 
 pub use self::board::MemoryBoard;
 use self::room::{ReplicaRoom, replicas_of};
@@ -70,6 +70,8 @@ pub struct MemoryRules {
     pub tracking: Tracking,
     /// Up to where collections are packed.
     pub packing: Packing,
+    /// What streams remember of idempotent producers.
+    pub window: Window,
 }
 
 /// A shard's state for the limits of its own node and of its replicas.
@@ -124,6 +126,7 @@ impl Memory {
             tables.set_tracking(rules.tracking, now.unix_ms);
         }
         tables.set_packing(rules.packing);
+        tables.write_rules.window = rules.window;
         tables.set_bytes_max(rules.limit_bytes);
         self.note_plan(config);
         let before = std::mem::replace(&mut self.rules, rules);

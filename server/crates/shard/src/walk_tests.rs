@@ -1,6 +1,6 @@
 use carousel_commands::{Items, NewEntry, RowsBuf, StreamChange};
 use carousel_protocol::ShardId;
-use carousel_store::{ConsumerTimes, Delivery, GroupCursor, Stream, StreamHeader, StreamId, Table, View};
+use carousel_store::{Idempotence, Message, Release, ConsumerTimes, Delivery, GroupCursor, Stream, StreamHeader, StreamId, Table, View};
 use proptest::prelude::*;
 
 use super::*;
@@ -120,7 +120,7 @@ fn action() -> impl Strategy<Value = Action> {
 }
 
 fn stream_action() -> impl Strategy<Value = Action> {
-    (0..14u8, 0..6u8, 0..40u8, 1..12u8).prop_map(|(kind, name, first, count)| Action::Stream {
+    (0..21u8, 0..6u8, 0..40u8, 1..12u8).prop_map(|(kind, name, first, count)| Action::Stream {
         kind,
         name,
         first,
@@ -327,6 +327,7 @@ impl Source {
         let ids: RowsBuf<StreamId> = range.clone().map(id).collect();
         let pending: RowsBuf<Delivery> =
             range.clone().map(|ms| Delivery { id: id(ms), at_ms, count: 1 }).collect();
+        let released: RowsBuf<Release> = range.clone().map(|ms| Release { id: id(ms), turn: at_ms, count: 2 }).collect();
         let times = ConsumerTimes { seen_ms: at_ms, active_ms: None };
         let change = match kind {
             0 | 1 => StreamChange::Append { entries: entries.rows() },
@@ -340,10 +341,15 @@ impl Source {
             7 => StreamChange::DropGroup { group },
             8 => StreamChange::DropConsumer { group, consumer },
             9 => StreamChange::Ack { group, ids: ids.rows() },
+            14 | 15 => StreamChange::Release { group, releases: released.rows() },
+            16 | 17 => StreamChange::Remember(Message { producer: group, name: consumer, id: id(range.start) }),
+            18 => StreamChange::Forget { ids: ids.rows() },
+            19 => StreamChange::Idempotence(Idempotence { added: at_ms, ..Idempotence::default() }),
+            20 => StreamChange::DropProducers,
             _ => StreamChange::Consumer { group, consumer, times, is_new: false },
         };
         self.apply(database, Effect::Stream { key, change }, record);
-        if kind > 10 {
+        if (11..14).contains(&kind) {
             let change = StreamChange::Pending { group, consumer, deliveries: pending.rows() };
             self.apply(database, Effect::Stream { key, change }, record);
         }

@@ -1,7 +1,9 @@
-//! Commands for a change of a stream. No command sets a consumer's idle times, so those differ on a follower.
+//! Commands for a change of a stream. No command sets a consumer's idle times, so those differ on a follower. A follower
+//! has no idempotent producers, and its released entries have a consumer.
 
 use carousel_commands::StreamChange;
-use carousel_store::{Delivery, Stream, StreamId};
+use carousel_store::rdb::RELEASED_CONSUMER;
+use carousel_store::{Delivery, Release, Stream, StreamId};
 
 use super::{Emit, Translation, with_items};
 use crate::data::loader::claim_command;
@@ -45,12 +47,22 @@ pub fn translate(key: &[u8], change: StreamChange<'_>, before: &Stream, emit: &m
                 claim_command(key, group, consumer, Delivery { count, ..delivery }, &mut *emit);
             }
         }
+        StreamChange::Release { group, releases }
+            if has_group(group) && releases.iter().all(|release| before.entries().get(release.id).is_some()) =>
+        {
+            for Release { id, count, .. } in releases.iter() {
+                let delivery = Delivery { id, at_ms: 0, count: count.min(i64::MAX as u64) };
+                claim_command(key, group, RELEASED_CONSUMER.as_bytes(), delivery, &mut *emit);
+            }
+        }
+        StreamChange::Idempotence(_) | StreamChange::Remember(_) | StreamChange::Forget { .. } | StreamChange::DropProducers => {}
         StreamChange::Ack { group, ids } => with_ids(&[b"XACK", key, group], ids.iter(), emit),
         StreamChange::Header(header) if header == before.header => {}
         // `XSETID` refuses some headers that a stream can have.
         StreamChange::Header(_)
         | StreamChange::Append { .. }
         | StreamChange::DropConsumer { .. }
+        | StreamChange::Release { .. }
         | StreamChange::Pending { .. } => {
             return Translation::NeedsValue;
         }

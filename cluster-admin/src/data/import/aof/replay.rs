@@ -161,22 +161,12 @@ impl Replay {
     }
 
     fn translate(&mut self, key: &[u8], command: Newer<'_>) -> Result<()> {
-        self.streams.add_command(self.database.get().into(), key, &command);
+        self.streams.add(self.database.get().into(), key);
         match command {
             Newer::Producers => {}
             Newer::Add(args) => self.command(&args.into_iter().map(Vec::from).collect::<Vec<_>>())?,
-            Newer::Release(release) => {
-                for id in &release.ids {
-                    let pending = release.inquiry(id).map(|request| self.read(&request)).transpose()?;
-                    self.command(&release.claim(id, pending.as_ref()))?;
-                }
-            }
         }
         Ok(())
-    }
-
-    fn read(&mut self, args: &[&[u8]]) -> Result<Reply> {
-        Ok(parse_reply(&self.execute(args, FROZEN_MS)?)?.map_or(Reply::Null, |(reply, _)| reply))
     }
 
     /// Runs a command at the real time. Its key's expiry time is set aside meanwhile.

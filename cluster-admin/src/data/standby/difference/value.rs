@@ -216,7 +216,7 @@ impl Editor<'_> {
         }
     }
 
-    /// One step that replaces all consumer groups of `old` with those of `new`.
+    /// One step that replaces all consumer groups and producers of `old` with those of `new`.
     fn groups_step(&self, old: &Stream, new: &Stream) -> Vec<u8> {
         let mut step = EffectsBuf::default();
         let mut push = |effect: Effect<'_>| step.push(self.database, &effect);
@@ -224,6 +224,9 @@ impl Editor<'_> {
         while let Some((number, group, _)) = old.groups().next_from(from) {
             push(Effect::Stream { key: self.key, change: StreamChange::DropGroup { group } });
             from = number + 1;
+        }
+        if old.producers().is_some() {
+            push(Effect::Stream { key: self.key, change: StreamChange::DropProducers });
         }
         let mut next = Some(ItemPosition::Stream(StreamPosition::Groups(0)));
         while let Some(from) = next {

@@ -95,6 +95,8 @@ pub enum Feature {
     Prefixes,
     /// Lists of locks, and revoked sessions.
     VisibleLocks,
+    /// `INCREX`, `XNACK`, and idempotent producers.
+    QueueCommands,
 }
 
 impl Feature {
@@ -132,7 +134,8 @@ impl Feature {
             | Self::OffersOnLinks
             | Self::MessagesOnLinks
             | Self::Prefixes
-            | Self::VisibleLocks => 9,
+            | Self::VisibleLocks
+            | Self::QueueCommands => 9,
         }
     }
 
@@ -167,6 +170,7 @@ impl Feature {
             Self::OffersOnLinks => "Offers without a call",
             Self::Prefixes => "Sharding by prefix",
             Self::VisibleLocks => "Listing and revoking locks",
+            Self::QueueCommands => "INCREX, XNACK and idempotent producers",
             Self::MessagesOnLinks => "Batches of messages between shards",
             Self::NoFlush => "Sessions with NOFLUSH",
             Self::OneServer => "Ordered messages and tracking options across nodes",

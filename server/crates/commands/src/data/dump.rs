@@ -189,7 +189,10 @@ pub(super) fn restore(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
         return Err(BAD_DATA);
     }
     if restored.is_extension {
-        exec.tables.admit_extensions()?;
+        exec.tables.write_rules.admit_extensions()?;
+    }
+    if restored.has_stream_extras {
+        exec.tables.write_rules.admit_queue_commands()?;
     }
     let is_due = expire_at_ms.is_some_and(|at_ms| at_ms <= exec.now.unix_ms);
     if !is_due {
@@ -224,6 +227,7 @@ struct Restored {
     /// How many items that must be distinct they name: fields or members.
     distinct: usize,
     is_extension: bool,
+    has_stream_extras: bool,
 }
 
 impl Restored {
@@ -271,6 +275,7 @@ impl Restored {
         Ok(Self {
             effects: making.effects,
             is_extension: making.is_extension,
+            has_stream_extras: making.stream.has_extras,
             distinct: usize::try_from(distinct).expect("they are in memory"),
         })
     }

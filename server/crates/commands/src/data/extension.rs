@@ -21,7 +21,7 @@ pub(super) fn execute(
 ) -> Outcome {
     let (kind, writes) = (of_type.names().kind, spec.flags.contains(Flags::WRITE));
     if writes {
-        exec.tables.admit_extensions()?;
+        exec.tables.write_rules.admit_extensions()?;
     }
     for key in spec.key_indices(argv).map(|index| argv.get(index)) {
         let at = exec.at(key);

@@ -31,6 +31,9 @@ pub(super) enum LongDouble {
 
 impl LongDouble {
     pub(super) const ZERO: Self = Self::Finite { negative: false, mantissa: 0, exponent: 0 };
+    /// The greatest finite number.
+    pub(super) const MAX: Self =
+        Self::Finite { negative: false, mantissa: u64::MAX, exponent: EXPONENT_MAX - PRECISION as i32 };
 
     /// The number that `text` is, as `strtold` reads it (decimal, hexadecimal, infinity); `None` where it is none,
     /// or so large or so small that only infinity or zero would be left of it.
@@ -70,6 +73,23 @@ impl LongDouble {
             Self::NotANumber => return f64::NAN,
         };
         if is_negative { -magnitude } else { magnitude }
+    }
+
+    /// The number with the other sign.
+    pub(super) fn negated(self) -> Self {
+        match self {
+            Self::Finite { negative, mantissa, exponent } => Self::Finite { negative: !negative, mantissa, exponent },
+            Self::Infinite { negative } => Self::Infinite { negative: !negative },
+            Self::NotANumber => self,
+        }
+    }
+
+    /// Whether it is less than `other`.
+    pub(super) fn is_below(self, other: Self) -> bool {
+        matches!(
+            self.add(other.negated()),
+            Self::Finite { negative: true, mantissa: 1.., .. } | Self::Infinite { negative: true }
+        )
     }
 
     /// The sum, rounded to nearest.

@@ -18,6 +18,7 @@ mod hash;
 mod hash_expiry;
 pub(crate) mod home;
 pub(crate) mod hyperloglog;
+mod increx;
 mod kernels;
 mod key;
 mod lcs;

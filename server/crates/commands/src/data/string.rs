@@ -8,7 +8,7 @@ use super::compare::Comparison;
 use super::exec::{Exec, Outcome, integer, view};
 use super::expiry::{Base, ExpiryOption, Unit, positive_time};
 use super::long_double::LongDouble;
-use super::{compare, lcs};
+use super::{compare, increx, lcs};
 use crate::error::CommandError;
 
 /// Runs a string command that `exec` does not inline.
@@ -19,6 +19,7 @@ pub(super) fn execute(spec: &'static CommandSpec, exec: &mut Exec<'_>, argv: Arg
         CommandId::DelIfEq => compare::delifeq(exec, argv),
         CommandId::Digest => compare::digest(exec, argv),
         CommandId::MSetEx => msetex(exec, argv),
+        CommandId::IncrEx => increx::increx(exec, argv),
         _ => unreachable!("{} has no handler", spec.name),
     }
 }

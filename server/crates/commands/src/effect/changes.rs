@@ -25,8 +25,10 @@ pub(crate) enum Aspect {
     /// Fields of a hash or entries of a stream were removed.
     ItemsRemoved,
     ConsumerCreated,
-    /// Anything else about a consumer group.
-    Group,
+    /// Anything else about a consumer group or a producer.
+    Bookkeeping,
+    /// The expiry of the key was changed apart from its value.
+    Retimed,
 }
 
 /// Consecutive effects on one key.
@@ -76,7 +78,10 @@ pub(super) fn note(
             add(database, key, Aspect::ExpirySet);
         }
         Effect::Delete { .. } => add(database, key, Aspect::Deleted),
-        Effect::Expire { expire_at_ms, .. } => add(database, key, expiry(expire_at_ms.is_some())),
+        Effect::Expire { expire_at_ms, .. } => {
+            add(database, key, expiry(expire_at_ms.is_some()));
+            add(database, key, Aspect::Retimed);
+        }
         Effect::HashExpire { pairs, .. } => {
             pairs.pairs().for_each(|(time, _)| add(database, key, expiry(time != [0; 8])));
         }
@@ -89,7 +94,7 @@ pub(super) fn note(
             let aspect = match change {
                 StreamChange::Remove { .. } | StreamChange::Trim { .. } => Aspect::ItemsRemoved,
                 StreamChange::Consumer { is_new: true, .. } => Aspect::ConsumerCreated,
-                _ if change.is_of_groups() => Aspect::Group,
+                _ if change.is_bookkeeping() => Aspect::Bookkeeping,
                 _ => Aspect::Contents,
             };
             add(database, key, aspect);

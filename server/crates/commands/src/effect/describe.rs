@@ -181,7 +181,13 @@ impl Changes<'_> {
             | StreamChange::Consumer { group, .. }
             | StreamChange::DropConsumer { group, .. }
             | StreamChange::Pending { group, .. }
+            | StreamChange::Release { group, .. }
             | StreamChange::Ack { group, .. } => self.add("xgroup", [group]),
+            // No reader of the stream sees these.
+            StreamChange::Idempotence(_)
+            | StreamChange::Remember(_)
+            | StreamChange::Forget { .. }
+            | StreamChange::DropProducers => {}
         }
     }
 }

@@ -144,7 +144,7 @@ impl Interest {
     pub(super) fn tell(&mut self, slot: SlotId, database: Database, effect: &Effect<'_>) {
         let Some(key) = effect.key() else { return };
         if let Effect::Stream { change, .. } = effect
-            && change.is_of_groups()
+            && change.is_bookkeeping()
         {
             if change.may_wake() {
                 self.wake((slot, database, key.into()));

@@ -3,6 +3,7 @@
 //! ```text
 //! id:        ms  seq
 //! delivery:  id  time (Unix ms)  count
+//! release:   id  turn  count
 //! entry:     id  len items: field, value, ...
 //! ```
 //!
@@ -11,7 +12,7 @@
 use std::marker::PhantomData;
 
 use carousel_protocol::varint::{VARINT_BYTES_MAX, put_varint, take_varint, varint_bytes};
-use carousel_store::{Delivery, StreamId};
+use carousel_store::{Delivery, Release, StreamId};
 
 use super::codec::put_bytes;
 use super::items::Items;
@@ -48,6 +49,14 @@ impl Row for Delivery {
             at_ms: take_varint(bytes).ok()?,
             count: take_varint(bytes).ok()?,
         })
+    }
+}
+
+impl Row for Release {
+    type Read<'a> = Self;
+
+    fn take(bytes: &mut &[u8]) -> Option<Self> {
+        Some(Self { id: StreamId::take(bytes)?, turn: take_varint(bytes).ok()?, count: take_varint(bytes).ok()? })
     }
 }
 
@@ -144,6 +153,15 @@ impl RowsBuf<Delivery> {
     }
 }
 
+impl RowsBuf<Release> {
+    /// Appends a released entry.
+    pub fn push(&mut self, release: Release) {
+        put_id(&mut self.0, release.id);
+        put_varint(&mut self.0, release.turn);
+        put_varint(&mut self.0, release.count);
+    }
+}
+
 impl RowsBuf<NewEntry> {
     /// Appends an entry: field, value, field, value, ...
     #[inline]
@@ -169,6 +187,14 @@ impl FromIterator<Delivery> for RowsBuf<Delivery> {
     fn from_iter<I: IntoIterator<Item = Delivery>>(deliveries: I) -> Self {
         let mut buf = Self::default();
         deliveries.into_iter().for_each(|delivery| buf.push(delivery));
+        buf
+    }
+}
+
+impl FromIterator<Release> for RowsBuf<Release> {
+    fn from_iter<I: IntoIterator<Item = Release>>(releases: I) -> Self {
+        let mut buf = Self::default();
+        releases.into_iter().for_each(|release| buf.push(release));
         buf
     }
 }

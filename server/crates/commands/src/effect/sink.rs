@@ -420,7 +420,7 @@ impl EffectSink {
         if audience & Audience::TRACKING != 0
             && let Some(tracker) = &self.tracker
             && let Some(key) = effect.key()
-            && !matches!(effect, Effect::Stream { change, .. } if change.is_of_groups())
+            && !matches!(effect, Effect::Stream { change, .. } if change.is_bookkeeping())
         {
             tracker.changed(slot, key, self.author);
             if let Effect::Rename { to, .. } = effect {

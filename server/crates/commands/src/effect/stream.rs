@@ -14,11 +14,18 @@
 //! 9 drop consumer  len group  len consumer
 //! 10 pending       len group  len consumer  len deliveries
 //! 11 ack           len group  len ids
+//! 12 release       len group  len releases
+//! 13 idempotence   seconds  messages  added  duplicates
+//! 14 remember      len producer  len message  id
+//! 15 forget        len ids
+//! 16 no producers
 //! ```
+//!
+//! Kinds from 12 on need peer protocol 9.
 
 use carousel_protocol::varint::{VARINT_BYTES_MAX, put_varint};
 use carousel_store::{
-    ConsumerTimes, Delivery, GroupCursor, KeyHasher, Stream, StreamHeader, StreamId, Table,
+    ConsumerTimes, Delivery, GroupCursor, Idempotence, KeyHasher, Message, Release, Stream, StreamHeader, StreamId, Table, Window,
 };
 
 use super::codec::{EffectError, EffectIter, put_bytes};
@@ -35,6 +42,11 @@ const NEW_CONSUMER: u8 = 8;
 const DROP_CONSUMER: u8 = 9;
 const PENDING: u8 = 10;
 const ACK: u8 = 11;
+const RELEASE: u8 = 12;
+const IDEMPOTENCE: u8 = 13;
+const REMEMBER: u8 = 14;
+const FORGET: u8 = 15;
+const DROP_PRODUCERS: u8 = 16;
 
 /// One change to a stream.
 ///
@@ -105,25 +117,46 @@ pub enum StreamChange<'a> {
         /// The entries.
         ids: Rows<'a, StreamId>,
     },
+    /// Entries are pending without a consumer, whoever had them before.
+    Release {
+        /// The name of their group.
+        group: &'a [u8],
+        /// The entries.
+        releases: Rows<'a, Release>,
+    },
+    /// The stream has these settings and counters for idempotent producers.
+    Idempotence(Idempotence),
+    /// A message is remembered, in place of any with the same name or entry.
+    Remember(Message<'a>),
+    /// Messages are forgotten.
+    Forget {
+        /// Their entries.
+        ids: Rows<'a, StreamId>,
+    },
+    /// All messages are forgotten, with the settings and counters.
+    DropProducers,
 }
 
 impl<'a> StreamChange<'a> {
-    /// Whether it changes only consumer groups. As in Redis, that is no change of the key for `WATCH` and client caches.
-    pub fn is_of_groups(&self) -> bool {
+    /// Whether it changes only consumer groups or producers. As in Redis, that is no change of the key for `WATCH` and client
+    /// caches.
+    pub fn is_bookkeeping(&self) -> bool {
         !matches!(self, Self::Append { .. } | Self::Remove { .. } | Self::Trim { .. } | Self::Header(_))
     }
 
     /// Whether it can end the wait of a blocked reader.
     pub(super) fn may_wake(&self) -> bool {
-        matches!(self, Self::Append { .. } | Self::Header(_) | Self::Group { .. } | Self::DropGroup { .. })
+        matches!(self, Self::Append { .. } | Self::Header(_) | Self::Group { .. } | Self::DropGroup { .. } | Self::Release { .. })
     }
 
     /// An upper bound on the bytes of its effect on a key.
     pub(crate) fn bytes_max(&self, key: &[u8]) -> usize {
         let named = match self {
             Self::Append { entries } => entries.0.len(),
-            Self::Remove { ids } => ids.0.len(),
-            Self::Trim { .. } | Self::Header(_) => 0,
+            Self::Remove { ids } | Self::Forget { ids } => ids.0.len(),
+            Self::Trim { .. } | Self::Header(_) | Self::Idempotence(_) | Self::DropProducers => 0,
+            Self::Release { group, releases } => group.len() + releases.0.len(),
+            Self::Remember(message) => message.producer.len() + message.name.len(),
             Self::Group { group, .. } | Self::DropGroup { group } => group.len(),
             Self::Consumer { group, consumer, .. } | Self::DropConsumer { group, consumer } => {
                 group.len() + consumer.len()
@@ -171,6 +204,14 @@ impl<'a> StreamChange<'a> {
                     .change_group(group, |group| ids.iter().filter(|id| group.acknowledge(*id)).count());
                 return acknowledged.unwrap_or(0);
             }
+            Self::Release { group, releases } => {
+                stream.change_group(group, |group| releases.iter().for_each(|release| group.release(release)));
+            }
+            Self::Idempotence(idempotence) => stream.producers_mut().idempotence = idempotence,
+            Self::Remember(message) => stream.producers_mut().remember(message),
+            Self::Forget { .. } if stream.producers().is_none() => {}
+            Self::Forget { ids } => ids.iter().for_each(|id| stream.producers_mut().forget(id)),
+            Self::DropProducers => stream.remove_producers(),
         }
         0
     }
@@ -207,6 +248,19 @@ impl<'a> StreamChange<'a> {
             Self::DropConsumer { group, consumer } => begin(DROP_CONSUMER, &[group, consumer]),
             Self::Pending { group, consumer, deliveries } => begin(PENDING, &[group, consumer, deliveries.0]),
             Self::Ack { group, ids } => begin(ACK, &[group, ids.0]),
+            Self::Release { group, releases } => begin(RELEASE, &[group, releases.0]),
+            Self::Idempotence(Idempotence { window, added, duplicates }) => {
+                begin(IDEMPOTENCE, &[]);
+                for number in [window.duration_s, window.messages, added, duplicates] {
+                    put_varint(out, number);
+                }
+            }
+            Self::Remember(Message { producer, name, id }) => {
+                begin(REMEMBER, &[producer, name]);
+                put_id(out, id);
+            }
+            Self::Forget { ids } => begin(FORGET, &[ids.0]),
+            Self::DropProducers => begin(DROP_PRODUCERS, &[]),
         }
     }
 
@@ -245,6 +299,15 @@ impl<'a> StreamChange<'a> {
                 Self::Pending { group: from.bytes()?, consumer: from.bytes()?, deliveries: rows(from)? }
             }
             ACK => Self::Ack { group: from.bytes()?, ids: rows(from)? },
+            RELEASE => Self::Release { group: from.bytes()?, releases: rows(from)? },
+            IDEMPOTENCE => Self::Idempotence(Idempotence {
+                window: Window { duration_s: from.varint()?, messages: from.varint()? },
+                added: from.varint()?,
+                duplicates: from.varint()?,
+            }),
+            REMEMBER => Self::Remember(Message { producer: from.bytes()?, name: from.bytes()?, id: id(from)? }),
+            FORGET => Self::Forget { ids: rows(from)? },
+            DROP_PRODUCERS => Self::DropProducers,
             other => return Err(EffectError::UnknownKind(other)),
         })
     }

@@ -162,6 +162,8 @@ impl Events<'_> {
                     self.add(Class::Hash, "hexpired", change);
                     self.add_del_if_gone(change);
                 }
+                // A stream has forgotten messages.
+                Cause::Expiry if !change.has(Aspect::Deleted) => {}
                 Cause::Expiry => self.add(Class::Expired, "expired", change),
             }
         }

@@ -19,6 +19,8 @@ enum Rule {
     Remove(Class, &'static str),
     /// `set`, and `expire` if the command names an expiry.
     SetString,
+    /// This event, and `expire` or `persist` if the command has changed the expiry.
+    Count(&'static str),
     /// `expire`, `persist` or `del`.
     Expiry,
     /// The first event for the key that is gone, and the second for the key that has its value.
@@ -53,6 +55,8 @@ fn rule(spec: &CommandSpec, argv: Argv<'_>) -> Rule {
         }
         C::BitOp => Write(String, "set"),
         C::Incr | C::Decr | C::IncrBy | C::DecrBy => Write(String, "incrby"),
+        C::IncrEx if argv.iter().skip(2).any(|arg| arg.eq_ignore_ascii_case(b"BYFLOAT")) => Rule::Count("incrbyfloat"),
+        C::IncrEx => Rule::Count("incrby"),
         C::SetBit | C::BitField => Write(String, "setbit"),
         C::PfAdd | C::PfMerge => Write(String, "pfadd"),
 
@@ -106,7 +110,7 @@ fn rule(spec: &CommandSpec, argv: Argv<'_>) -> Rule {
             b"DELCONSUMER" => Write(Class::Stream, "xgroup-delconsumer"),
             _ => Rule::Stream("xdel"),
         },
-        C::XAck => Rule::Silent,
+        C::XAck | C::XNack | C::XCfgSet => Rule::Silent,
 
         C::JsonMSet => Write(Class::Module, "json.set"),
         C::JsonDel | C::JsonForget => Remove(Class::Module, "json.del"),
@@ -156,6 +160,13 @@ pub(super) fn apply(spec: &CommandSpec, argv: Argv<'_>, changes: &[Change], even
                         events.add_if(Aspect::ExpirySet, Class::Generic, "expire", change);
                     }
                 }
+            }
+        }
+        Rule::Count(name) => {
+            if !events.add_del_if_gone(first) {
+                events.add(Class::String, name, first);
+                let expiry = if first.has(Aspect::ExpiryRemoved) { "persist" } else { "expire" };
+                events.add_if(Aspect::Retimed, Class::Generic, expiry, first);
             }
         }
         Rule::Expiry => {
@@ -208,7 +219,7 @@ pub(super) fn apply(spec: &CommandSpec, argv: Argv<'_>, changes: &[Change], even
         Rule::Stream(removal) => {
             for change in changes {
                 if spec.id == CommandId::XAdd {
-                    events.add(Class::Stream, "xadd", change);
+                    events.add_if(Aspect::Contents, Class::Stream, "xadd", change);
                 }
                 events.add_if(Aspect::ItemsRemoved, Class::Stream, removal, change);
                 events.add_if(Aspect::ConsumerCreated, Class::Stream, "xgroup-createconsumer", change);

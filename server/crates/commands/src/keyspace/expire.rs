@@ -11,7 +11,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use carousel_protocol::{Database, SlotId};
-use carousel_store::ScanPosition;
+use carousel_store::{Producers, ScanPosition};
 
 use super::field_expiry::FieldBudget;
 use super::tables::{Tables, is_due};
@@ -224,7 +224,7 @@ impl ExpireCycle {
 #[derive(Default)]
 struct Due {
     keys: Vec<Vec<u8>>,
-    hashes: Vec<Vec<u8>>,
+    with_parts: Vec<Vec<u8>>,
 }
 
 /// What the visits of a step share.
@@ -302,7 +302,7 @@ impl Visit<'_> {
         for key in due.keys {
             tables.expire(tables.key_at(slot, self.database, &key), &key, effects);
         }
-        for key in due.hashes {
+        for key in due.with_parts {
             let at = tables.key_at(slot, self.database, &key);
             found.removed += tables.expire_fields(at, &key, *now_ms, fields_left, effects);
             if fields_left.is_spent() {
@@ -321,19 +321,20 @@ impl Visit<'_> {
         table.scan_volatile(step.tables.hasher(), self.cursor.position, passes, &mut |entry| {
             self.looks_left = self.looks_left.saturating_sub(1);
             step.found.looked_at += 1;
-            let has_due_fields = entry.expiring_hash().is_some_and(|hash| hash.has_due(step.now_ms));
+            let message_ms = entry.expiring_producers().and_then(Producers::earliest_ms).unwrap_or(u64::MAX);
+            let has_due_parts = message_ms <= step.now_ms || entry.expiring_hash().is_some_and(|hash| hash.has_due(step.now_ms));
             let is_gone = is_due(&entry, step.now_ms);
             let horizon_ms = step.now_ms.saturating_add(REST_MS_MAX);
             let fields_ms =
                 entry.expiring_hash().map(|hash| if hash.has_due(horizon_ms) { 0 } else { horizon_ms });
-            let due_ms = entry.expire_at_ms().unwrap_or(u64::MAX).min(fields_ms.unwrap_or(u64::MAX));
+            let due_ms = entry.expire_at_ms().unwrap_or(u64::MAX).min(fields_ms.unwrap_or(message_ms));
             self.cursor.first_due_ms = self.cursor.first_due_ms.min(due_ms);
-            if (is_gone || has_due_fields)
+            if (is_gone || has_due_parts)
                 && !step.tables.modes.is_stray(slot, self.database, entry.key())
                 && !step.tables.is_held(slot, entry.key())
             {
                 step.name_bytes_left = step.name_bytes_left.saturating_sub(entry.key().len());
-                if is_gone { &mut due.keys } else { &mut due.hashes }.push(entry.key().to_vec());
+                if is_gone { &mut due.keys } else { &mut due.with_parts }.push(entry.key().to_vec());
             }
             if let Some(at_ms) = entry.expire_at_ms().filter(|_| !is_gone) {
                 self.cursor.ttl.note(at_ms - step.now_ms);

@@ -1,9 +1,10 @@
-//! Removing hash fields whose time has passed. Readers do not see such fields, so any number of them may be left for later.
+//! Removing hash fields, and remembered messages of streams, whose time has passed. Commands do not see them, so
+//! any number of them may be left for later.
 
-use carousel_store::{KeyHasher, Table};
+use carousel_store::{KeyHasher, Producers, StreamId, Table};
 
 use super::tables::KeyAt;
-use crate::effect::{Effect, EffectSink, ItemsBuf};
+use crate::effect::{Effect, EffectSink, ItemsBuf, RowsBuf, StreamChange};
 
 /// How many more fields may be removed, and how many bytes of names. The last name may exceed the bytes.
 #[derive(Clone, Copy)]
@@ -21,7 +22,7 @@ impl FieldBudget {
     }
 }
 
-/// Removes due fields of the key's hash, with an effect, as far as the budget goes; returns how many.
+/// Removes due parts of the key's value, with an effect, as far as the budget goes; returns how many.
 #[cold]
 pub(super) fn remove_due(
     table: &mut Table,
@@ -31,7 +32,17 @@ pub(super) fn remove_due(
     budget: &mut FieldBudget,
     effects: &mut EffectSink,
 ) -> usize {
-    let Some(hash) = table.get(at.hash, key).and_then(|entry| entry.expiring_hash()) else { return 0 };
+    let Some(entry) = table.get(at.hash, key) else { return 0 };
+    if let Some(producers) = entry.expiring_producers() {
+        let (due, count) = due_messages(producers, key, now_ms, budget);
+        if let Some(ids) = due.some() {
+            let effect = Effect::Stream { key, change: StreamChange::Forget { ids } };
+            effect.apply(table, hasher);
+            effects.by_nobody(|effects| effects.push(at.slot, at.database, effect));
+        }
+        return count;
+    }
+    let Some(hash) = entry.expiring_hash() else { return 0 };
     let mut due = ItemsBuf::new();
     for field in hash.due_fields(hasher, now_ms) {
         if budget.is_spent() {
@@ -51,4 +62,20 @@ pub(super) fn remove_due(
         None => effects.push_last_removal(at.slot, at.database, &effect),
     });
     removed
+}
+
+/// The entries of due messages as far as the budget goes, and their number.
+fn due_messages(producers: &Producers, key: &[u8], now_ms: u64, budget: &mut FieldBudget) -> (RowsBuf<StreamId>, usize) {
+    let (mut due, mut count) = (RowsBuf::<StreamId>::default(), 0);
+    for id in producers.due_ids(now_ms).take(budget.fields) {
+        if due.len_bytes() >= budget.bytes {
+            break;
+        }
+        due.push(id);
+        count += 1;
+    }
+    if count > 0 {
+        *budget = FieldBudget { fields: budget.fields - count, bytes: budget.bytes.saturating_sub(key.len() + due.len_bytes()) };
+    }
+    (due, count)
 }

@@ -19,3 +19,4 @@ mod slot_set;
 pub(crate) mod stream_pieces;
 pub(crate) mod tables;
 mod volatile;
+mod write_rules;

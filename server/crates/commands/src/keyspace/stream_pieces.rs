@@ -1,7 +1,7 @@
 //! A stream as the changes that make it, in pieces: entries, header, then each group with its consumers and their pending
-//! entries.
+//! entries and its released ones, then the producers.
 
-use carousel_store::{Delivery, Stream, StreamId};
+use carousel_store::{Delivery, Release, Stream, StreamId};
 use serde::{Deserialize, Serialize};
 
 use crate::effect::{NewEntry, RowsBuf, StreamChange};
@@ -20,6 +20,10 @@ pub enum StreamPosition {
     Consumers(u32, u32),
     /// In a group and a consumer, at the pending entries from this id on.
     Pending(u32, u32, #[serde(with = "EncodedId")] StreamId),
+    /// In a group, at the released entries from this id on.
+    Released(u32, #[serde(with = "EncodedId")] StreamId),
+    /// At the remembered messages from this id on.
+    Messages(#[serde(with = "EncodedId")] StreamId),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -95,7 +99,10 @@ fn step(
             }
         }
         StreamPosition::Groups(from) => {
-            let (number, group, held) = groups.next_from(from)?;
+            let Some((number, group, held)) = groups.next_from(from) else {
+                write(StreamChange::Idempotence(stream.producers()?.idempotence));
+                return Some(StreamPosition::Messages(StreamId::ZERO));
+            };
             *cost += group.len();
             write(StreamChange::Group { group, cursor: held.cursor });
             StreamPosition::Consumers(number, 0)
@@ -104,7 +111,10 @@ fn step(
             let found =
                 groups.at(at).and_then(|(group, held)| Some((group, held.consumers().next_from(from)?)));
             let Some((group, (number, consumer, held))) = found else {
-                return Some(StreamPosition::Groups(at + 1));
+                return Some(match groups.at(at).is_some_and(|(_, held)| held.released_len() > 0) {
+                    true => StreamPosition::Released(at, StreamId::ZERO),
+                    false => StreamPosition::Groups(at + 1),
+                });
             };
             *cost += group.len() + consumer.len();
             write(StreamChange::Consumer { group, consumer, times: held.times, is_new: false });
@@ -124,6 +134,24 @@ fn step(
                 write(StreamChange::Pending { group, consumer, deliveries });
             }
             pending.next().map_or(behind, |next| StreamPosition::Pending(at, number, next.id))
+        }
+        StreamPosition::Released(at, id) => {
+            let behind = StreamPosition::Groups(at + 1);
+            let Some((group, held)) = groups.at(at) else { return Some(behind) };
+            let count = budget.max(group.len()) / (2 * ROW_COST) + 1;
+            let mut released = held.released_from(id);
+            let rows: RowsBuf<Release> = released.by_ref().take(count).inspect(|_| *cost += 2 * ROW_COST).collect();
+            if let Some(releases) = rows.some() {
+                *cost += group.len();
+                write(StreamChange::Release { group, releases });
+            }
+            released.next().map_or(behind, |next| StreamPosition::Released(at, next.id))
+        }
+        StreamPosition::Messages(id) => {
+            let message = stream.producers()?.messages_from(id).next()?;
+            *cost += message.producer.len() + message.name.len();
+            write(StreamChange::Remember(message));
+            StreamPosition::Messages(message.id.next()?)
         }
     })
 }

@@ -308,6 +308,14 @@ pub const TABLE: &[SettingSpec] = &[
             "Maximum length of a member of a packed sorted set. Values above 32 KiB act as 32 KiB. Alias: \
              `zset-max-ziplist-value`.",
         ),
+    live("stream-idmp-duration", "100", number!(Integer, window.duration_s, 0, i64::MAX)).unit("seconds").doc(
+        "How long a stream remembers the messages of idempotent producers, from 1 to 86400. Other values act as \
+         the nearest of these. A stream keeps the value that applies at its first such `XADD`; `XCFGSET` changes it.",
+    ),
+    live("stream-idmp-maxsize", "100", number!(Integer, window.messages, 0, i64::MAX)).unit("messages").doc(
+        "How many messages of each idempotent producer a stream remembers, from 1 to 10000. It applies as \
+         `stream-idmp-duration` does.",
+    ),
     live("loglevel", "notice", choice!(loglevel, LogLevel))
         .doc("Lowest level of the messages that are logged."),
     fixed("logfile", "", text!(logfile))

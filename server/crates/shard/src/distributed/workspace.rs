@@ -96,7 +96,7 @@ pub(crate) fn new_workspace(
     computation: &mut Computation,
 ) -> Workspace {
     let (mut copied, mut changes) = (Tables::for_copies(*tables.hasher()), EffectSink::new());
-    copied.refuse_extensions(tables.extensions_refusal());
+    copied.write_rules.clone_from(&tables.write_rules);
     copied.modes = computation.modes.take().unwrap_or_else(|| tables.modes.for_copies());
     copied.set_bytes_max(Some(tables.bytes_max()));
     copied.set_dice(tables.roll());

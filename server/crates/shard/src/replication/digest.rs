@@ -132,7 +132,7 @@ fn add_effect(sum: &mut u128, database: Database, effect: Effect<'_>, hasher: &K
     }
 }
 
-/// Adds the entries, the header, a group, a consumer or the pending entries that one change of a walk brings.
+/// Adds the entries, the header, a group, a consumer, the pending entries or the message that one change of a walk brings.
 fn add_stream_change(change: StreamChange<'_>, mut add: impl FnMut(u8, &[u8], &[u8])) {
     let numbers =
         |numbers: &[u64]| numbers.iter().flat_map(|number| number.to_le_bytes()).collect::<Vec<_>>();
@@ -166,7 +166,18 @@ fn add_stream_change(change: StreamChange<'_>, mut add: impl FnMut(u8, &[u8], &[
                 add(b'p', &names, &numbers(&[pending.id.ms, pending.id.seq, pending.at_ms, pending.count]));
             }
         }
+        StreamChange::Release { group, releases } => {
+            for release in releases.iter() {
+                add(b'r', group, &numbers(&[release.id.ms, release.id.seq, release.turn, release.count]));
+            }
+        }
+        StreamChange::Idempotence(all) => {
+            add(b'I', b"", &numbers(&[all.window.duration_s, all.window.messages, all.added, all.duplicates]));
+        }
+        StreamChange::Remember(message) => add(b'i', &names(message.producer, message.name), &message.id.to_bytes()),
         StreamChange::Remove { .. }
+        | StreamChange::Forget { .. }
+        | StreamChange::DropProducers
         | StreamChange::Trim { .. }
         | StreamChange::DropGroup { .. }
         | StreamChange::DropConsumer { .. }

@@ -30,8 +30,8 @@ use crc_fast::CrcAlgorithm;
 pub use load::{LoadError, Part, load, load_within};
 pub use module::{is_binary_json, json_payload};
 pub use save::{Seal, save, save_expiring_field, save_for, save_head, save_part, save_value};
-pub use skip::{stream_extras, unsupported_type};
-pub use stream::{RELEASED_CONSUMER, StreamExtras, StreamPart, StreamSavePosition, save_stream_piece};
+pub use skip::{has_producers, unsupported_type};
+pub use stream::{RELEASED_CONSUMER, StreamPart, StreamSavePosition, save_stream_piece};
 
 /// The latest version of Redis' format whose kinds are all known.
 pub const VERSION_MAX: u16 = 15;
@@ -41,6 +41,9 @@ pub const VALKEY_VERSION: u16 = 80;
 
 /// The version that [`save`] writes unless the value needs a later one: that of Redis 7.0.
 pub const VERSION: u16 = 10;
+
+/// The version of Redis 8.8, whose streams have producers and released entries.
+pub const VERSION_WITH_RELEASES: u16 = 14;
 
 /// Version and checksum.
 const FOOTER_BYTES: usize = 10;

@@ -7,8 +7,8 @@ use carousel_protocol::resp::number::parse_i64;
 use crc_fast::{CrcAlgorithm, Digest};
 
 use super::load::Part;
-use super::stream::{StreamSavePosition, save_stream_piece, save_without_active_times};
-use super::{FOOTER_BYTES, VALKEY_VERSION, VERSION, kind};
+use super::stream::{StreamSavePosition, save_for_older, save_stream_piece};
+use super::{FOOTER_BYTES, VALKEY_VERSION, VERSION, VERSION_WITH_RELEASES, kind};
 use crate::{EntryRef, ExpiringHash, HashRef, Item, Value};
 
 /// Appends the payload of a value; returns whether it took no more than `bytes_max`. If it did, `out` is left as it was.
@@ -24,12 +24,16 @@ pub fn save(value: Value<'_>, out: &mut Vec<u8>, bytes_max: usize) -> bool {
 }
 
 /// Appends a payload for a server that reads this RDB version. In version 10, a stream loses its consumers' active times.
+/// Before version 14 it loses its producers, and its released entries get a consumer.
 ///
 /// Versions 10 and 11 have no form for fields that expire, so such a hash gets version 12.
 pub fn save_for(version: u16, value: Value<'_>, out: &mut Vec<u8>) {
     let start = out.len();
     match value {
-        Value::Stream(stream) if version == VERSION => save_without_active_times(stream, out),
+        Value::Stream(stream) if version == VERSION => save_for_older(stream, kind::STREAM_2, out),
+        Value::Stream(stream) if version < VERSION_WITH_RELEASES || version >= VALKEY_VERSION => {
+            save_for_older(stream, kind::STREAM_3, out);
+        }
         Value::Hash(HashRef::Expiring { hash, .. }) if version == VALKEY_VERSION => {
             out.push(kind::VALKEY_HASH_EXPIRING);
             put_len(out, hash.fields().len() as u64);
@@ -136,6 +140,7 @@ impl Seal {
         let needed = match self.kind {
             Some(kind::STREAM_3) => 11,
             Some(kind::HASH_EXPIRING) => 12,
+            Some(kind::STREAM_5) => VERSION_WITH_RELEASES,
             Some(kind::VALKEY_HASH_EXPIRING) => VALKEY_VERSION,
             Some(_) | None => VERSION,
         };

@@ -4,7 +4,7 @@ use std::io::BufRead;
 
 use super::input::{Fault, Input};
 use super::load::checked;
-use super::{StreamExtras, VALKEY_VERSION, VERSION_MAX, kind, module, template};
+use super::{VALKEY_VERSION, VERSION_MAX, kind, module, template};
 
 /// The name of the type in a DUMP payload, if the payload is intact and Carousel lacks that type.
 pub fn unsupported_type(payload: &[u8]) -> Option<String> {
@@ -24,8 +24,8 @@ pub fn unsupported_type(payload: &[u8]) -> Option<String> {
     }
 }
 
-/// What [`load`](super::load()) drops or changes of the stream in a payload. Nothing for a value of another type.
-pub fn stream_extras(payload: &[u8]) -> StreamExtras {
+/// Whether a payload is a stream that remembers messages of idempotent producers.
+pub fn has_producers(payload: &[u8]) -> bool {
     let find = || {
         let (version, bytes) = checked(payload).ok()?;
         let [kind @ (kind::STREAM_4 | kind::STREAM_5), value @ ..] = without_key_metadata(version, bytes)?
@@ -34,10 +34,7 @@ pub fn stream_extras(payload: &[u8]) -> StreamExtras {
         };
         skip_stream(*kind, &mut Input::new(value)).ok()
     };
-    match payload {
-        [kind::STREAM_4 | kind::STREAM_5 | kind::KEY_METADATA, ..] => find().unwrap_or_default(),
-        _ => StreamExtras::default(),
-    }
+    matches!(payload, [kind::STREAM_4 | kind::STREAM_5 | kind::KEY_METADATA, ..]) && find() == Some(true)
 }
 
 /// A payload's type and value. Redis writes the metadata that modules attach to a key before them.
@@ -171,9 +168,8 @@ fn skip_array(input: &mut Input<impl BufRead>) -> Result<(), Fault> {
     Ok(())
 }
 
-/// The layout is in [`super::stream`].
-fn skip_stream(kind: u8, input: &mut Input<impl BufRead>) -> Result<StreamExtras, Fault> {
-    let mut extras = StreamExtras::default();
+/// Returns whether the stream has producers. The layout is in [`super::stream`].
+fn skip_stream(kind: u8, input: &mut Input<impl BufRead>) -> Result<bool, Fault> {
     input.each(|input| input.string().and_then(|_| input.string()))?;
     input.counts(if kind >= kind::STREAM_2 { 8 } else { 3 })?;
     input.each(|input| {
@@ -185,19 +181,19 @@ fn skip_stream(kind: u8, input: &mut Input<impl BufRead>) -> Result<StreamExtras
             input.take(if kind >= kind::STREAM_3 { 16 } else { 8 })?;
             input.each(|input| input.take(16))
         })?;
-        if kind >= kind::STREAM_5 && input.each(|input| input.take(16))? > 0 {
-            extras.has_released = true;
+        if kind >= kind::STREAM_5 {
+            input.each(|input| input.take(16))?;
         }
         Ok(())
     })?;
-    if kind >= kind::STREAM_4 {
-        input.counts(2)?;
-        let producers = input.each(|input| {
-            input.string()?;
-            input.each(|input| input.string().and_then(|_| input.counts(2)))
-        })?;
-        extras.has_producers = producers > 0;
-        input.counts(2)?;
+    if kind < kind::STREAM_4 {
+        return Ok(false);
     }
-    Ok(extras)
+    input.counts(2)?;
+    let producers = input.each(|input| {
+        input.string()?;
+        input.each(|input| input.string().and_then(|_| input.counts(2)))
+    })?;
+    input.counts(2)?;
+    Ok(producers > 0)
 }

@@ -27,6 +27,7 @@ use std::ptr::{self, NonNull};
 
 use super::collection::{Big, Value};
 use super::expiring_hash::ExpiringHash;
+use super::stream::Producers;
 use crate::Defrag;
 use crate::prefetch::prefetch;
 use crate::size_class::class_bytes;
@@ -57,8 +58,8 @@ pub(super) enum Form {
     Packed = 1,
     /// They are the address of a [`Big`] that the entry owns.
     Big = 2,
-    /// As `Big`, for an [`ExpiringHash`]: so expiry finds those by their words.
-    ExpiringHash = 3,
+    /// As `Big`, for an [`ExpiringHash`] or a stream that remembers messages: so expiry finds those by their words.
+    Expiring = 3,
 }
 
 /// What is where in an allocation.
@@ -197,7 +198,7 @@ impl Entry {
 
     /// Replaces the value by a big one; the expiry stays.
     pub(super) fn set_big(&mut self, value: Box<Big>) {
-        let form = if matches!(*value, Big::ExpiringHash(_)) { Form::ExpiringHash } else { Form::Big };
+        let form = if matches!(*value, Big::ExpiringHash(_)) { Form::Expiring } else { Form::Big };
         let expire_at_ms = self.as_ref().expire_at_ms();
         let old = self.take_big();
         let shape = self.reshape(Form::Packed, size_of::<NonNull<Big>>(), expire_at_ms.is_some(), 0);
@@ -211,6 +212,14 @@ impl Entry {
         // Only now: the address is there, and this entry owns what it points to.
         self.0 = pack(base, self.tag(), shape.volatile, form);
         drop(old);
+    }
+
+    /// Records whether a big value has parts that expire.
+    pub(super) fn mark_expiring_parts(&mut self, has_some: bool) {
+        let entry = self.as_ref();
+        assert!(entry.big_place().is_some(), "only a big value has parts");
+        let form = if has_some { Form::Expiring } else { Form::Big };
+        self.0 = pack(entry.base(), self.tag(), entry.is_volatile(), form);
     }
 
     /// The big value, to be changed.
@@ -419,7 +428,7 @@ impl<'a> EntryRef<'a> {
         match self.form() {
             Form::String => Value::String(self.bytes()),
             Form::Packed => Value::packed(self.bytes()),
-            Form::Big | Form::ExpiringHash => self.big().expect("of that form").view(),
+            Form::Big | Form::Expiring => self.big().expect("of that form").view(),
         }
     }
 
@@ -454,17 +463,26 @@ impl<'a> EntryRef<'a> {
         self.word.addr().get() & VOLATILE_BIT != 0
     }
 
-    /// Whether the key holds a hash with a field that has an expiry; does not touch the entry's memory.
+    /// Whether the key holds a hash with a field that has an expiry, or a stream that remembers messages; does not touch the entry's memory.
     #[inline]
-    pub fn has_expiring_fields(&self) -> bool {
-        self.word.addr().get() & FORM_MASK == (Form::ExpiringHash as usize) << FORM_SHIFT
+    pub fn has_expiring_parts(&self) -> bool {
+        self.word.addr().get() & FORM_MASK == (Form::Expiring as usize) << FORM_SHIFT
     }
 
     /// The key's hash, if a field of it has an expiry.
     #[inline]
     pub fn expiring_hash(&self) -> Option<&'a ExpiringHash> {
-        match self.has_expiring_fields().then(|| self.big()) {
+        match self.has_expiring_parts().then(|| self.big()) {
             Some(Some(Big::ExpiringHash(hash))) => Some(hash),
+            _ => None,
+        }
+    }
+
+    /// The producers of the key's stream, if it remembers a message.
+    #[inline]
+    pub fn expiring_producers(&self) -> Option<&'a Producers> {
+        match self.has_expiring_parts().then(|| self.big()) {
+            Some(Some(Big::Stream(stream))) => stream.producers(),
             _ => None,
         }
     }
@@ -481,7 +499,7 @@ impl<'a> EntryRef<'a> {
             0 => Form::String,
             1 => Form::Packed,
             2 => Form::Big,
-            _ => Form::ExpiringHash,
+            _ => Form::Expiring,
         }
     }
 
@@ -497,7 +515,7 @@ impl<'a> EntryRef<'a> {
     /// Where the address of a big value is.
     fn big_place(&self) -> Option<*mut *mut Big> {
         // SAFETY: the value lies within the allocation.
-        matches!(self.form(), Form::Big | Form::ExpiringHash)
+        matches!(self.form(), Form::Big | Form::Expiring)
             .then(|| unsafe { self.base().as_ptr().add(self.shape().value_at()) }.cast::<*mut Big>())
     }
 

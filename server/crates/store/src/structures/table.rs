@@ -44,24 +44,24 @@ pub struct Table {
     heap_bytes: usize,
 }
 
-/// How many entries have an expiry, and how many hold fields that have one.
+/// How many entries have an expiry, and how many hold parts that have one.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 struct Timed {
     keys: u32,
-    hashes: u32,
+    with_parts: u32,
 }
 
 impl Timed {
     #[inline]
     fn add(&mut self, entry: &Entry) {
         self.keys += u32::from(entry.as_ref().is_volatile());
-        self.hashes += u32::from(entry.as_ref().has_expiring_fields());
+        self.with_parts += u32::from(entry.as_ref().has_expiring_parts());
     }
 
     #[inline]
     fn subtract(&mut self, entry: &Entry) {
         self.keys -= u32::from(entry.as_ref().is_volatile());
-        self.hashes -= u32::from(entry.as_ref().has_expiring_fields());
+        self.with_parts -= u32::from(entry.as_ref().has_expiring_parts());
     }
 }
 
@@ -486,7 +486,7 @@ impl Table {
         if !self.has_expiries() {
             return None;
         }
-        let is_timed = |entry: &Entry| entry.as_ref().is_volatile() || entry.as_ref().has_expiring_fields();
+        let is_timed = |entry: &Entry| entry.as_ref().is_volatile() || entry.as_ref().has_expiring_parts();
         self.scan_where(hasher, from, budget, is_timed, visit)
     }
 

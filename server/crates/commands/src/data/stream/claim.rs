@@ -34,7 +34,7 @@ impl Options {
     fn parse(options: Argv<'_>, now_ms: u64) -> Result<Self, StreamError> {
         let (mut parsed, mut options) = (Self::default(), options.iter());
         while let Some(option) = options.next() {
-            let unknown = || StreamError::ClaimOption(shown(option));
+            let unknown = || StreamError::Option { command: "XCLAIM", option: shown(option) };
             let mut value = || options.next().ok_or_else(unknown);
             if is(option, "FORCE") {
                 parsed.is_forced = true;

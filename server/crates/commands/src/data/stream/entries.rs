@@ -4,21 +4,28 @@ use carousel_protocol::resp::Argv;
 use carousel_store::{StreamHeader, StreamId};
 
 use super::id::{NewId, parse_end, parse_id, parse_start, reply_id};
+use super::producers::Sender;
 use super::trim::TrimOptions;
 use super::{StreamOutcome, change_all, find_stream, is, read_stream, reply_entries};
 use crate::data::exec::{Exec, integer};
 use crate::effect::{Effect, NewEntry, RowsBuf, StreamChange};
 use crate::error::CommandError;
 
-/// `XADD key [NOMKSTREAM] [KEEPREF | DELREF | ACKED] [MAXLEN | MINID [= | ~] threshold [LIMIT count]] id field value ...`
+/// `XADD key [NOMKSTREAM] [KEEPREF | DELREF | ACKED] [MAXLEN | MINID [= | ~] threshold [LIMIT count]]
+/// [IDMP producer message | IDMPAUTO producer] id field value ...`
 pub(super) fn xadd(exec: &mut Exec<'_>, argv: Argv<'_>) -> StreamOutcome {
     let (mut options, mut makes_stream, mut new_id, mut next) = (TrimOptions::default(), true, NewId::Any, 2);
+    let mut sender = None;
     while next < argv.len() {
         if is(argv.get(next), "NOMKSTREAM") {
             makes_stream = false;
             next += 1;
-        } else if !options.take(argv, &mut next)? {
+        } else if !options.take(argv, &mut next)? && !Sender::take(&mut sender, argv, &mut next)? {
             new_id = NewId::parse(argv.get(next))?;
+            if sender.is_some() && new_id != NewId::Any {
+                let text = "syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs";
+                return Err(CommandError::Argument(text).into());
+            }
             break;
         }
     }
@@ -30,19 +37,33 @@ pub(super) fn xadd(exec: &mut Exec<'_>, argv: Argv<'_>) -> StreamOutcome {
     if new_id == NewId::Exactly(StreamId::ZERO) {
         return Err(CommandError::Argument("The ID specified in XADD must be greater than 0-0").into());
     }
+    if sender.is_some() {
+        exec.tables.write_rules.admit_queue_commands()?;
+    }
     let (at, key) = exec.first_key(argv);
-    let stream = find_stream!(exec, at, key)?;
-    if stream.is_none() && !makes_stream {
+    let last_id = find_stream!(exec, at, key)?.map(|stream| stream.header.last_id);
+    if last_id.is_none() && !makes_stream {
         exec.reply.null();
         return Ok(());
     }
-    let id = new_id.after(stream.map_or(StreamId::ZERO, |stream| stream.header.last_id), exec.now.unix_ms)?;
+    let sent = sender.map(|sender| sender.sends(items));
+    if let Some(sent) = &sent
+        && let Some(id) = sent.recognise(exec, (at, key))?
+    {
+        reply_id(&mut exec.reply, id);
+        return Ok(());
+    }
+    let id = new_id.after(last_id.unwrap_or(StreamId::ZERO), exec.now.unix_ms)?;
     let mut rows = RowsBuf::<NewEntry>::default();
     rows.push(id, (0..items.len()).map(|index| items.get(index)));
-    exec.change(at, Effect::Stream { key, change: StreamChange::Append { entries: rows.rows() } });
+    let (change, mut reserved) = (StreamChange::Append { entries: rows.rows() }, 0);
+    match sent {
+        Some(sent) => sent.add(exec, (at, key), (change, id), &mut reserved)?,
+        None => _ = exec.change(at, Effect::Stream { key, change }),
+    }
     if let Some(trim) = trim {
         // The entry is added. If the log has no room for the trimming, a later command does it.
-        let _ = trim.run(exec, at, key);
+        let _ = trim.run(exec, (at, key), &mut reserved);
     }
     reply_id(&mut exec.reply, id);
     Ok(())

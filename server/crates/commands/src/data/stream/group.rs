@@ -171,10 +171,10 @@ pub(super) fn xpending(exec: &mut Exec<'_>, argv: Argv<'_>) -> StreamOutcome {
     let (start, end) = (parse_start(range.get(0))?, parse_end(range.get(1))?);
     let (at, key) = exec.first_key(argv);
     let (_, group) = group_of(read_stream!(exec, at, key)?, key, argv.get(2), "")?;
-    let pending: Box<dyn Iterator<Item = (Delivery, &[u8])>> = match range.iter().nth(3) {
+    let pending: Box<dyn Iterator<Item = (Delivery, Option<&[u8]>)>> = match range.iter().nth(3) {
         Some(name) => {
             let own = group.consumers().get(name).into_iter().flat_map(|own| group.pending_of(own, start));
-            Box::new(own.map(move |delivery| (delivery, name)))
+            Box::new(own.map(move |delivery| (delivery, Some(name))))
         }
         None => Box::new(group.pending_from(start)),
     };
@@ -187,8 +187,8 @@ pub(super) fn xpending(exec: &mut Exec<'_>, argv: Argv<'_>) -> StreamOutcome {
     {
         reply.array(4);
         reply_id(reply, delivery.id);
-        reply.bulk(consumer);
-        reply.integer(signed(idle_ms(&delivery)));
+        reply.bulk(consumer.unwrap_or_default());
+        reply.integer(consumer.map_or(-1, |_| signed(idle_ms(&delivery))));
         reply.integer(signed(delivery.count));
         count += 1;
     }

@@ -1,7 +1,7 @@
 //! XINFO.
 
 use carousel_protocol::resp::{Argv, ReplyWriter};
-use carousel_store::{Consumer, Group, Stream, StreamId};
+use carousel_store::{Consumer, Group, Idempotence, Stream, StreamId};
 
 use super::id::reply_id;
 use super::lag::Counts;
@@ -58,7 +58,8 @@ pub(super) fn xinfo(exec: &mut Exec<'_>, argv: Argv<'_>) -> StreamOutcome {
 /// Begins a map with the fields that both forms of `XINFO STREAM` have; `more` fields follow.
 fn header(reply: &mut ReplyWriter<'_>, stream: &Stream, more: usize) {
     let entries = stream.entries();
-    reply.map(7 + more);
+    // Some clients for Redis 7 fail on a field that they do not know, so only a stream with producers has their fields.
+    reply.map(7 + stream.producers().map_or(0, |_| 6) + more);
     count(reply, "length", entries.len());
     // There is no radix tree: both fields count blocks.
     count(reply, "radix-tree-keys", entries.block_count());
@@ -67,6 +68,15 @@ fn header(reply: &mut ReplyWriter<'_>, stream: &Stream, more: usize) {
     id(reply, "max-deleted-entry-id", stream.header.max_deleted_id);
     number(reply, "entries-added", Some(signed(stream.header.entries_added)));
     id(reply, "recorded-first-entry-id", entries.first().map_or(StreamId::ZERO, |entry| entry.id));
+    if let Some(producers) = stream.producers() {
+        let Idempotence { window, added, duplicates } = producers.idempotence;
+        number(reply, "idmp-duration", Some(signed(window.duration_s)));
+        number(reply, "idmp-maxsize", Some(signed(window.messages)));
+        count(reply, "pids-tracked", producers.by_name().len());
+        count(reply, "iids-tracked", producers.message_count());
+        number(reply, "iids-added", Some(signed(added)));
+        number(reply, "iids-duplicates", Some(signed(duplicates)));
+    }
 }
 
 fn summary(reply: &mut ReplyWriter<'_>, stream: &Stream) {
@@ -88,14 +98,18 @@ fn full(reply: &mut ReplyWriter<'_>, stream: &Stream, count_max: usize) {
     reply_entries(reply, stream.entries().iter_from(StreamId::ZERO).take(count_max));
     list(reply, "groups", stream.groups().len());
     for (name, group) in stream.groups().iter() {
-        named(reply, name, 6);
+        let has_released = group.released_len() > 0;
+        named(reply, name, 6 + usize::from(has_released));
         progress(reply, stream, group);
         count(reply, "pel-count", group.pending_len());
+        if has_released {
+            count(reply, "nacked-count", group.released_len());
+        }
         list(reply, "pending", group.pending_len().min(count_max));
         for (delivery, consumer) in group.pending_from(StreamId::ZERO).take(count_max) {
             reply.array(4);
             reply_id(reply, delivery.id);
-            reply.bulk(consumer);
+            reply.bulk(consumer.unwrap_or_default());
             reply.integer(signed(delivery.at_ms));
             reply.integer(signed(delivery.count));
         }

@@ -7,8 +7,10 @@ mod group;
 mod id;
 mod info;
 mod lag;
+mod producers;
 mod read;
 mod read_request;
+mod release;
 pub(super) mod restore;
 mod split;
 mod trim;
@@ -19,6 +21,7 @@ use carousel_protocol::resp::{Argv, ReplyWriter, Version};
 use carousel_store::{Group, Stream, StreamEntry};
 
 pub(super) use read_request::{ReadRequest, Start};
+pub use producers::names_producer;
 pub use split::SplitRead;
 
 use super::exec::{Exec, Outcome, view};
@@ -37,8 +40,12 @@ enum StreamError {
     NoGroup { key: String, group: String },
     #[error("BUSYGROUP Consumer Group name already exists")]
     BusyGroup,
-    #[error("ERR Unrecognized XCLAIM option '{0}'")]
-    ClaimOption(String),
+    #[error("ERR Unrecognized {command} option '{option}'")]
+    Option { command: &'static str, option: String },
+    #[error("ERR {0} specified multiple times")]
+    Repeated(&'static str),
+    #[error("ERR {name} must be between {min} and {max} {unit}")]
+    OutOfRange { name: &'static str, min: u64, max: u64, unit: &'static str },
     #[error("ERR unknown subcommand or wrong number of arguments for '{subcommand}'. Try {command} HELP.")]
     SubcommandSyntax { command: &'static str, subcommand: String },
 }
@@ -65,6 +72,8 @@ pub(super) fn execute(spec: &'static CommandSpec, exec: &mut Exec<'_>, argv: Arg
         CommandId::XPending => group::xpending(exec, argv),
         CommandId::XClaim => claim::xclaim(exec, argv),
         CommandId::XAutoClaim => claim::xautoclaim(exec, argv),
+        CommandId::XNack => release::xnack(exec, argv),
+        CommandId::XCfgSet => producers::xcfgset(exec, argv),
         CommandId::XInfo => info::xinfo(exec, argv),
         other => unreachable!("{other:?} is no stream command"),
     };

@@ -1,7 +1,7 @@
 //! The parts of a stream's payload as the effects that make it.
 
-use carousel_store::Delivery;
 use carousel_store::rdb::StreamPart;
+use carousel_store::{Delivery, Release};
 
 use crate::effect::{Effect, ItemsBuf, NewEntry, RowsBuf, StreamChange};
 
@@ -14,6 +14,9 @@ pub(in crate::data) struct StreamEffects {
     group: Vec<u8>,
     consumer: Vec<u8>,
     deliveries: RowsBuf<Delivery>,
+    releases: RowsBuf<Release>,
+    /// Whether the stream has producers or released entries.
+    pub(in crate::data) has_extras: bool,
 }
 
 impl StreamEffects {
@@ -40,6 +43,16 @@ impl StreamEffects {
                 self.deliveries.push(delivery);
                 None
             }
+            StreamPart::Released(release) => {
+                self.has_extras = true;
+                self.releases.push(release);
+                None
+            }
+            StreamPart::Message(message) => Some(StreamChange::Remember(message)),
+            StreamPart::Idempotence(idempotence) => {
+                self.has_extras = true;
+                Some(StreamChange::Idempotence(idempotence))
+            }
             StreamPart::Header(header) => {
                 self.flush(key, out);
                 Some(StreamChange::Header(header))
@@ -57,14 +70,14 @@ impl StreamEffects {
         };
         if let Some(change) = change {
             Effect::Stream { key, change }.encode(out);
-        } else if self.entries.len_bytes() + self.deliveries.len_bytes() >= piece_bytes {
+        } else if self.entries.len_bytes() + self.deliveries.len_bytes() + self.releases.len_bytes() >= piece_bytes {
             self.flush(key, out);
         }
     }
 
     /// Bytes that are not in an effect yet.
     pub(in crate::data) fn len_bytes(&self) -> usize {
-        self.items.len_bytes() + self.entries.len_bytes() + self.deliveries.len_bytes()
+        self.items.len_bytes() + self.entries.len_bytes() + self.deliveries.len_bytes() + self.releases.len_bytes()
     }
 
     /// Appends the effects of what was collected.
@@ -73,9 +86,11 @@ impl StreamEffects {
         let changes = [
             self.entries.some().map(|entries| StreamChange::Append { entries }),
             self.deliveries.some().map(|deliveries| StreamChange::Pending { group, consumer, deliveries }),
+            self.releases.some().map(|releases| StreamChange::Release { group, releases }),
         ];
         changes.into_iter().flatten().for_each(|change| Effect::Stream { key, change }.encode(out));
         self.entries.clear();
         self.deliveries.clear();
+        self.releases.clear();
     }
 }

@@ -30,7 +30,7 @@ pub(super) fn xtrim(exec: &mut Exec<'_>, argv: Argv<'_>) -> StreamOutcome {
     let trim = options.finish()?;
     let (at, key) = exec.first_key(argv);
     let removed = match (find_stream!(exec, at, key)?, trim) {
-        (Some(_), Some(trim)) => trim.run(exec, at, key)?,
+        (Some(_), Some(trim)) => trim.run(exec, (at, key), &mut 0)?,
         _ => 0,
     };
     exec.reply.integer(removed as i64);
@@ -120,7 +120,7 @@ pub(super) struct Trim {
 
 impl Trim {
     /// Trims the stream of a key that the command has looked up; returns how many entries are gone.
-    pub(super) fn run(&self, exec: &mut Exec<'_>, at: KeyAt, key: &[u8]) -> Result<usize, CommandError> {
+    pub(super) fn run(&self, exec: &mut Exec<'_>, (at, key): (KeyAt, &[u8]), reserved: &mut usize) -> Result<usize, CommandError> {
         let Some(stream) = stream_again(exec, at, key) else { return Ok(0) };
         if self.policy == Policy::Acked && !stream.groups().is_empty() {
             let before = stream.entries().len();
@@ -130,7 +130,7 @@ impl Trim {
             let gaps =
                 scattered.some().map(|ids| [StreamChange::Remove { ids }, StreamChange::Header(header)]);
             let changes = through.map(|through| StreamChange::Trim { through }).into_iter();
-            change_all(exec, (at, key), changes.chain(gaps.into_iter().flatten()), &mut 0)?;
+            change_all(exec, (at, key), changes.chain(gaps.into_iter().flatten()), reserved)?;
             return Ok(before - stream_again(exec, at, key).map_or(0, |stream| stream.entries().len()));
         }
         let Some(through) = self.last_removed(stream) else { return Ok(0) };
@@ -146,7 +146,7 @@ impl Trim {
             });
         }
         let acks = pending.iter().map(|(group, ids)| StreamChange::Ack { group, ids: ids.rows() });
-        change_all(exec, (at, key), acks.chain([StreamChange::Trim { through }]), &mut 0)
+        change_all(exec, (at, key), acks.chain([StreamChange::Trim { through }]), reserved)
     }
 
     /// The last of the first entries that are to go.

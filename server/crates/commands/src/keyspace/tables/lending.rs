@@ -31,7 +31,7 @@ impl Tables {
         self.access.imitate(&owner.access);
         self.modes.freeze_like(&owner.modes);
         self.observed.prefixes.clone_from(&owner.observed.prefixes);
-        self.extensions_refusal.clone_from(&owner.extensions_refusal);
+        self.write_rules.clone_from(&owner.write_rules);
     }
 
     /// Moves the users' tables of these slots to `borrower`. Coordination state stays here.

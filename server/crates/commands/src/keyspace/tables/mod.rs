@@ -9,7 +9,6 @@ pub(crate) mod strays;
 mod usage_data;
 
 use std::ops::ControlFlow;
-use std::sync::Arc;
 
 use carousel_protocol::{Database, ShardId, SlotId};
 use carousel_store::{Defrag, EntryRef, KeyHasher, Packing, PrefetchDepth, ScanPosition, Stamp, Table};
@@ -31,8 +30,8 @@ use super::sampler::Sampler;
 use super::slot_set::SlotSet;
 use super::volatile::VolatileSlots;
 
+use super::write_rules::WriteRules;
 use crate::effect::{Effect, EffectSink};
-use crate::error::CommandError;
 
 /// Where a key is: what every access begins with.
 #[derive(Clone, Copy, Debug)]
@@ -91,8 +90,8 @@ pub struct Tables {
     /// See [`Self::bytes_max`].
     bytes_max: usize,
     observed: Observed,
-    /// See [`Self::refuse_extensions`].
-    extensions_refusal: Option<Arc<str>>,
+    /// What commands may write.
+    pub write_rules: WriteRules,
     /// What the running command has done to coordination state.
     pub coordination: CoordinationWork,
     /// Finds the busiest keys and slots.
@@ -139,7 +138,7 @@ impl Tables {
             is_read_only: false,
             bytes_max: usize::MAX,
             observed: Observed::default(),
-            extensions_refusal: None,
+            write_rules: WriteRules::default(),
             coordination: CoordinationWork::default(),
             sampler: Sampler::new(hasher.hash(b"sampler")),
             hasher,
@@ -529,7 +528,7 @@ impl Tables {
             }
             return true;
         }
-        if entry.has_expiring_fields() {
+        if entry.has_expiring_parts() {
             let mut budget = FieldBudget::OF_LOOKUP;
             // Due fields are hidden, so they can stay while the log has no room.
             self.expire_fields(at, key, now_ms, &mut budget, effects);
@@ -770,22 +769,6 @@ impl Tables {
     /// Changes [`Self::bytes_max`]; `None` is any number.
     pub fn set_bytes_max(&mut self, bytes_max: Option<usize>) {
         self.bytes_max = bytes_max.unwrap_or(usize::MAX);
-    }
-
-    /// Makes writes of JSON and probabilistic values fail with this error, while other nodes could not read them.
-    pub fn refuse_extensions(&mut self, error: Option<Arc<str>>) {
-        self.extensions_refusal = error;
-    }
-
-    /// The error of [`Self::refuse_extensions`].
-    pub fn extensions_refusal(&self) -> Option<Arc<str>> {
-        self.extensions_refusal.clone()
-    }
-
-    pub(crate) fn admit_extensions(&self) -> Result<(), CommandError> {
-        self.extensions_refusal
-            .as_deref()
-            .map_or(Ok(()), |error| Err(CommandError::Extension(error.to_owned().into())))
     }
 
     /// From now on collections are packed up to there.

@@ -117,7 +117,7 @@ fn the_option_waits_for_the_last_upgrade() {
         write_log(&mut shard);
         let admit = |line| {
             let command = crate::testing::request(line);
-            shard.config.admit_session_options(command.spec.id, command.argv())
+            shard.config.admit_recent_command(command.spec.id, command.argv())
         };
         assert_eq!([admit("CO.OPEN key 1000"), admit("FLUSHALL ASYNC")], [Ok(()), Ok(())]);
         assert_eq!(admit("FLUSHALL ENDSESSIONS"), admit("CO.OPEN key 1000 NOFLUSH"));

@@ -8,8 +8,8 @@ use super::super::kind;
 use super::super::listpack::Listpack;
 use super::super::load::LoadError;
 use super::super::read::Reader;
-use super::{DELETED, RELEASED_CONSUMER, SAME_NAMES, UNKNOWN};
-use crate::structures::stream::{ConsumerTimes, Delivery, GroupCursor, StreamHeader, StreamId};
+use super::{DELETED, SAME_NAMES, UNKNOWN};
+use crate::structures::stream::{ConsumerTimes, Delivery, GroupCursor, Idempotence, Message, Release, StreamHeader, StreamId, Window};
 
 /// Unless it is configured otherwise, Redis puts a second entry only into a node that stays below this size.
 const USUAL_NODE_BYTES: usize = 4096;
@@ -20,7 +20,8 @@ const GROWTH_MAX: usize = 128;
 const LONG_NAMES_GROWTH_MAX: usize = 4;
 
 /// A part of a stream. Entries come first, by ascending id; then the header; then each group, followed by its consumers,
-/// each followed by its pending entries. No name or id comes twice.
+/// each followed by its pending entries, and by its released entries. Remembered messages and their settings come last.
+/// No name or id comes twice, except in messages.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub enum StreamPart<'a> {
     /// A field of the next entry, and its value.
@@ -35,6 +36,12 @@ pub enum StreamPart<'a> {
     Consumer(&'a [u8], ConsumerTimes),
     /// A pending entry of the last consumer.
     Pending(Delivery),
+    /// A released entry of the last group.
+    Released(Release),
+    /// A message of an idempotent producer.
+    Message(Message<'a>),
+    /// The settings and counters of idempotent producers, unless the stream has never had one.
+    Idempotence(Idempotence),
 }
 
 type Put<'p> = dyn FnMut(StreamPart<'_>) -> Result<(), LoadError> + 'p;
@@ -63,21 +70,27 @@ pub(in crate::rdb) fn load(kind: u8, from: &mut Reader<'_>, put: &mut Put<'_>) -
         group(kind, name.as_bytes(), from, put)?;
     }
     if kind >= kind::STREAM_4 {
-        skip_producers(from)?;
+        producers(from, put)?;
     }
     Ok(())
 }
 
-fn skip_producers(from: &mut Reader<'_>) -> Result<(), LoadError> {
-    let _settings = [from.count()?, from.count()?];
-    for _ in 0..from.count()? {
-        from.string()?;
+fn producers(from: &mut Reader<'_>, put: &mut Put<'_>) -> Result<(), LoadError> {
+    let window = Window { duration_s: from.count()?, messages: from.count()? };
+    require(window == window.within_bounds())?;
+    let count = from.count()?;
+    for _ in 0..count {
+        let producer = from.string()?;
         for _ in 0..from.count()? {
-            from.string()?;
-            id(from)?;
+            let name = from.string()?;
+            let message = Message { producer: producer.as_bytes(), name: name.as_bytes(), id: id(from)? };
+            put(StreamPart::Message(message))?;
         }
     }
-    let _counters = [from.count()?, from.count()?];
+    let idempotence = Idempotence { window, added: from.count()?, duplicates: from.count()? };
+    if count > 0 || idempotence != Idempotence::default() {
+        put(StreamPart::Idempotence(idempotence))?;
+    }
     Ok(())
 }
 
@@ -138,43 +151,20 @@ fn group(kind: u8, name: &[u8], from: &mut Reader<'_>, put: &mut Put<'_>) -> Res
     put(StreamPart::Group(name, GroupCursor { last_id, entries_read }))?;
     let mut pending = PendingEntries::read(from)?;
     let mut names = BTreeSet::new();
-    // A stream that has been in Carousel before may have the reserved consumer already.
-    let mut reserved_times = None;
-    let mut released = Vec::new();
     for _ in 0..from.count()? {
         let name = from.string()?;
         require(names.insert(name.as_bytes().to_vec()))?;
         let seen_ms = time(from)?.unwrap_or(0);
         let active_ms = if kind >= kind::STREAM_3 { time(from)? } else { Some(seen_ms) };
-        let times = ConsumerTimes { seen_ms, active_ms };
-        let deliveries = pending.assign(from)?;
-        if name.as_bytes() == RELEASED_CONSUMER.as_bytes() {
-            reserved_times = Some(times);
-            released = deliveries;
-        } else {
-            put_consumer(name.as_bytes(), times, &deliveries, put)?;
-        }
+        put(StreamPart::Consumer(name.as_bytes(), ConsumerTimes { seen_ms, active_ms }))?;
+        pending.assign(from)?.into_iter().try_for_each(|delivery| put(StreamPart::Pending(delivery)))?;
     }
     if kind >= kind::STREAM_5 {
-        // With a delivery time of 0, any minimum idle time lets another consumer claim them.
-        released.extend(pending.assign(from)?.into_iter().map(|delivery| Delivery { at_ms: 0, ..delivery }));
-        released.sort_unstable_by_key(|delivery| delivery.id);
-    }
-    if reserved_times.is_some() || !released.is_empty() {
-        let times = reserved_times.unwrap_or(ConsumerTimes { seen_ms: 0, active_ms: None });
-        put_consumer(RELEASED_CONSUMER.as_bytes(), times, &released, put)?;
+        for (turn, Delivery { id, count, .. }) in (1..).zip(pending.assign(from)?) {
+            put(StreamPart::Released(Release { id, turn, count }))?;
+        }
     }
     require(pending.0.iter().all(|(_, is_assigned)| *is_assigned))
-}
-
-fn put_consumer(
-    name: &[u8],
-    times: ConsumerTimes,
-    deliveries: &[Delivery],
-    put: &mut Put<'_>,
-) -> Result<(), LoadError> {
-    put(StreamPart::Consumer(name, times))?;
-    deliveries.iter().try_for_each(|delivery| put(StreamPart::Pending(*delivery)))
 }
 
 /// A group's pending entries by ascending id, each with whether it has been assigned to a consumer.

@@ -10,7 +10,8 @@
 //! ```
 //!
 //! An id is two lengths; a raw id is 16 bytes, big-endian. A time is Unix milliseconds as i64 LE. Redis 7.0 added the
-//! parts in single brackets, and Redis 7.2 the part in double brackets. Redis 8 appends these, which Carousel reads and never writes:
+//! parts in single brackets, and Redis 7.2 the part in double brackets. Redis 8.8 appends these, which Carousel writes only for a stream
+//! that needs them:
 //!
 //! ```text
 //! to a group:  count | raw ids of the pending entries that XNACK has released
@@ -22,20 +23,11 @@ mod save;
 
 pub use load::StreamPart;
 pub(super) use load::load;
-pub(super) use save::save_without_active_times;
+pub(super) use save::save_for_older;
 pub use save::{StreamSavePosition, save_stream_piece};
 
-/// The consumer that gets a loaded stream's released entries. In Redis they have none.
+/// The consumer that gets a stream's released entries on a server that has no `XNACK`.
 pub const RELEASED_CONSUMER: &str = "carousel-released";
-
-/// What a stream of Redis 8 has that Carousel's streams lack.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct StreamExtras {
-    /// Message ids of idempotent producers. Loading drops them.
-    pub has_producers: bool,
-    /// Entries that `XNACK` has released. Loading gives them to [`RELEASED_CONSUMER`].
-    pub has_released: bool,
-}
 
 /// Flags of an entry.
 const DELETED: i64 = 1;

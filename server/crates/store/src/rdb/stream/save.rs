@@ -3,13 +3,17 @@
 use super::super::kind;
 use super::super::listpack::ListpackWriter;
 use super::super::save::{put_len, put_text};
-use super::{SAME_NAMES, UNKNOWN};
+use super::{RELEASED_CONSUMER, SAME_NAMES, UNKNOWN};
 use crate::packed::Item;
-use crate::structures::stream::{Block, Stream, StreamEntry, StreamId};
+use crate::structures::stream::{Block, ConsumerTimes, Group, Producers, Stream, StreamEntry, StreamId};
 
 /// Where the payload of a stream continues. The stream must not change between two pieces.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct StreamSavePosition(Next);
+pub struct StreamSavePosition {
+    next: Next,
+    /// Chosen with the first piece.
+    kind: Option<u8>,
+}
 
 /// Groups and consumers are named by their numbers, from which on the next one is looked for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -22,6 +26,8 @@ enum Next {
     GroupPending(u32, StreamId),
     Consumer(u32, u32),
     ConsumerPending(u32, u32, StreamId),
+    Producer(u32),
+    Message(u32, StreamId),
 }
 
 /// Appends about `budget` bytes of a stream's payload, without its end; returns where the next piece begins.
@@ -32,31 +38,42 @@ pub fn save_stream_piece(
     out: &mut Vec<u8>,
 ) -> Option<StreamSavePosition> {
     let end = out.len().saturating_add(budget);
-    let mut next = from.0;
+    let (mut next, kind) = (from.next, from.kind.unwrap_or_else(|| kind_of(stream, kind::STREAM_5)));
     loop {
-        next = put_next(stream, next, kind::STREAM_3, out)?;
+        next = put_next(stream, next, kind, out)?;
         if out.len() >= end {
-            return Some(StreamSavePosition(next));
+            return Some(StreamSavePosition { next, kind: Some(kind) });
         }
     }
 }
 
-/// Appends a stream's payload for Redis 7.0, without its end.
-pub fn save_without_active_times(stream: &Stream, out: &mut Vec<u8>) {
-    let mut next = Some(Next::Start);
+/// Appends a stream's payload, without its end, for a server that reads no kind after `newest_kind`. The producers are
+/// left out, and released entries go to [`RELEASED_CONSUMER`].
+pub fn save_for_older(stream: &Stream, newest_kind: u8, out: &mut Vec<u8>) {
+    let (mut next, kind) = (Some(Next::Start), kind_of(stream, newest_kind));
     while let Some(from) = next {
-        next = put_next(stream, from, kind::STREAM_2, out);
+        next = put_next(stream, from, kind, out);
     }
 }
 
-/// Appends one block, pending entry or head of a group or consumer.
-fn put_next(stream: &Stream, next: Next, newest_kind: u8, out: &mut Vec<u8>) -> Option<Next> {
+/// The oldest kind that holds all of the stream, so that the most servers read it.
+fn kind_of(stream: &Stream, newest_kind: u8) -> u8 {
+    let needed = if stream.has_extras() {
+        kind::STREAM_5
+    } else if stream.groups().iter().any(|(_, group)| !group.consumers().is_empty()) {
+        kind::STREAM_3
+    } else {
+        kind::STREAM_2
+    };
+    needed.min(newest_kind)
+}
+
+/// Appends one block, pending entry or message, or the head of a group, consumer or producer.
+fn put_next(stream: &Stream, next: Next, kind: u8, out: &mut Vec<u8>) -> Option<Next> {
     let (entries, groups) = (stream.entries(), stream.groups());
     Some(match next {
         Next::Start => {
-            // Redis 7.0 reads the older kind, which lacks only a time of each consumer.
-            let has_consumers = groups.iter().any(|(_, group)| !group.consumers().is_empty());
-            out.push(if has_consumers { newest_kind } else { kind::STREAM_2 });
+            out.push(kind);
             put_len(out, entries.block_count() as u64);
             Next::Block(StreamId::ZERO)
         }
@@ -77,7 +94,9 @@ fn put_next(stream: &Stream, next: Next, newest_kind: u8, out: &mut Vec<u8>) -> 
             Next::Group(0)
         }
         Next::Group(from) => {
-            let (number, name, group) = groups.next_from(from)?;
+            let Some((number, name, group)) = groups.next_from(from) else {
+                return (kind == kind::STREAM_5).then(|| put_window(stream.producers(), out));
+            };
             put_text(out, name);
             put_id(out, group.cursor.last_id);
             put_len(out, group.cursor.entries_read.map_or(UNKNOWN, |read| read.min(i64::MAX as u64)));
@@ -93,21 +112,24 @@ fn put_next(stream: &Stream, next: Next, newest_kind: u8, out: &mut Vec<u8>) -> 
                 delivery.id.next()
             });
             behind.map(|id| Next::GroupPending(number, id)).unwrap_or_else(|| {
-                put_len(out, group.consumers().len() as u64);
+                put_len(out, group.consumers().len() as u64 + u64::from(needs_stand_in(group, kind)));
                 Next::Consumer(number, 0)
             })
         }
         Next::Consumer(group, from) => match groups.at(group)?.1.consumers().next_from(from) {
             Some((number, name, consumer)) => {
-                put_text(out, name);
-                out.extend_from_slice(&consumer.times.seen_ms.to_le_bytes());
-                if newest_kind == kind::STREAM_3 {
-                    out.extend_from_slice(&consumer.times.active_ms.unwrap_or(u64::MAX).to_le_bytes());
+                let mut released = Vec::new();
+                if kind < kind::STREAM_5 && name == RELEASED_CONSUMER.as_bytes() {
+                    released = groups.at(group)?.1.released_in_turn();
                 }
-                put_len(out, consumer.pending_len() as u64);
+                put_consumer(name, consumer.times, kind, out);
+                put_ids(&released, consumer.pending_len(), out);
                 Next::ConsumerPending(group, number, StreamId::ZERO)
             }
-            None => Next::Group(group + 1),
+            None => {
+                put_released(groups.at(group)?.1, kind, out);
+                Next::Group(group + 1)
+            }
         },
         Next::ConsumerPending(group, number, from) => {
             let (_, consumer) = groups.at(group)?.1.consumers().at(number)?;
@@ -117,7 +139,67 @@ fn put_next(stream: &Stream, next: Next, newest_kind: u8, out: &mut Vec<u8>) -> 
             });
             behind.map_or(Next::Consumer(group, number + 1), |id| Next::ConsumerPending(group, number, id))
         }
+        Next::Producer(from) => {
+            let producers = stream.producers();
+            let Some((number, name, producer)) = producers.and_then(|all| all.by_name().next_from(from)) else {
+                let idempotence = producers.map(|all| all.idempotence).unwrap_or_default();
+                put_len(out, idempotence.added);
+                put_len(out, idempotence.duplicates);
+                return None;
+            };
+            put_text(out, name);
+            put_len(out, producer.message_count() as u64);
+            Next::Message(number, StreamId::ZERO)
+        }
+        Next::Message(number, from) => {
+            let (_, producer) = stream.producers()?.by_name().at(number)?;
+            let behind = producer.messages_from(from).next().and_then(|(name, id)| {
+                put_text(out, name);
+                put_id(out, id);
+                id.next()
+            });
+            behind.map_or(Next::Producer(number + 1), |id| Next::Message(number, id))
+        }
     })
+}
+
+/// Appends what precedes the producers.
+fn put_window(producers: Option<&Producers>, out: &mut Vec<u8>) -> Next {
+    let window = producers.map(|all| all.idempotence.window).unwrap_or_default();
+    put_len(out, window.duration_s);
+    put_len(out, window.messages);
+    put_len(out, producers.map_or(0, |all| all.by_name().len() as u64));
+    Next::Producer(0)
+}
+
+/// Whether a consumer must be added to hold the group's released entries.
+fn needs_stand_in(group: &Group, kind: u8) -> bool {
+    kind < kind::STREAM_5
+        && group.released_len() > 0
+        && group.consumers().get(RELEASED_CONSUMER.as_bytes()).is_none()
+}
+
+fn put_released(group: &Group, kind: u8, out: &mut Vec<u8>) {
+    if needs_stand_in(group, kind) {
+        put_consumer(RELEASED_CONSUMER.as_bytes(), ConsumerTimes::default(), kind, out);
+    } else if kind < kind::STREAM_5 {
+        return;
+    }
+    put_ids(&group.released_in_turn(), 0, out);
+}
+
+fn put_consumer(name: &[u8], times: ConsumerTimes, kind: u8, out: &mut Vec<u8>) {
+    put_text(out, name);
+    out.extend_from_slice(&times.seen_ms.to_le_bytes());
+    if kind >= kind::STREAM_3 {
+        out.extend_from_slice(&times.active_ms.unwrap_or(u64::MAX).to_le_bytes());
+    }
+}
+
+/// Begins a list of raw ids, of which `more` follow.
+fn put_ids(ids: &[StreamId], more: usize, out: &mut Vec<u8>) {
+    put_len(out, (ids.len() + more) as u64);
+    ids.iter().for_each(|id| out.extend_from_slice(&id.to_bytes()));
 }
 
 fn put_block(block: &Block, out: &mut Vec<u8>) {

@@ -36,6 +36,20 @@ pub struct Delivery {
     pub count: u64,
 }
 
+/// A pending entry that `XNACK` has taken from its consumer. Its time of delivery is 0, so any consumer can claim it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Release {
+    /// The entry, which may have been deleted since.
+    pub id: StreamId,
+    /// Released entries are delivered again in this order.
+    pub turn: u64,
+    /// How often it was delivered.
+    pub count: u64,
+}
+
+/// In place of a consumer's number: the entry is released.
+const NO_CONSUMER: u32 = u32::MAX;
+
 /// A consumer group.
 #[derive(Default)]
 pub struct Group {
@@ -44,6 +58,9 @@ pub struct Group {
     /// Each with the number of its consumer, whose own list has the id too.
     pending: Sorted<(Delivery, u32)>,
     consumers: Named<Consumer>,
+    /// The pending entries that have no consumer, each with its turn.
+    released: Sorted<(StreamId, u64)>,
+    last_turn: u64,
 }
 
 /// A consumer of a group.
@@ -75,10 +92,39 @@ impl Group {
         self.pending.last().map(|(delivery, _)| delivery.id)
     }
 
-    /// The pending entries from an id on, each with the name of its consumer.
-    pub fn pending_from(&self, id: StreamId) -> impl Iterator<Item = (Delivery, &[u8])> {
-        let name = |number| self.consumers.at(number).expect("a pending entry has a consumer").0;
+    /// The pending entries from an id on, each with the name of its consumer unless it is released.
+    pub fn pending_from(&self, id: StreamId) -> impl Iterator<Item = (Delivery, Option<&[u8]>)> {
+        let name = |number| self.consumers.at(number).map(|(name, _)| name);
         self.pending.iter_from(self.seek(id)).map(move |(delivery, number)| (*delivery, name(*number)))
+    }
+
+    /// The number of released entries.
+    pub fn released_len(&self) -> usize {
+        self.released.len()
+    }
+
+    /// The released entries from an id on.
+    pub fn released_from(&self, id: StreamId) -> impl Iterator<Item = Release> {
+        self.released.iter_from(self.seek_released(id)).map(|&(id, turn)| {
+            Release { id, turn, count: self.pending(id).expect("a released entry is pending").count }
+        })
+    }
+
+    /// The released entries in the order in which they are delivered again.
+    pub fn released_in_turn(&self) -> Vec<StreamId> {
+        let mut released: Vec<_> = self.released.iter_from(At::START).map(|&(id, turn)| (turn, id)).collect();
+        released.sort_unstable();
+        released.into_iter().map(|(_, id)| id).collect()
+    }
+
+    /// The turn of an entry, if it is released.
+    pub fn turn_of(&self, id: StreamId) -> Option<u64> {
+        self.released.get(self.seek_released(id)).filter(|(held, _)| *held == id).map(|(_, turn)| *turn)
+    }
+
+    /// No released entry has a later turn.
+    pub fn last_turn(&self) -> u64 {
+        self.last_turn
     }
 
     /// The pending entries of one of the group's consumers, from an id on.
@@ -119,7 +165,7 @@ impl Group {
                     if previous == number {
                         continue;
                     }
-                    self.consumers.change(previous, |consumer| consumer.pending.remove(consumer.seek(id)));
+                    self.disown(previous, id);
                 }
                 None => self.pending.insert(at, (delivery, number)),
             }
@@ -134,8 +180,29 @@ impl Group {
             return false;
         }
         let (_, number) = self.pending.remove(at);
-        self.consumers.change(number, |consumer| consumer.pending.remove(consumer.seek(id)));
+        self.disown(number, id);
         true
+    }
+
+    /// Makes an entry pending without a consumer, whoever had it before.
+    pub fn release(&mut self, Release { id, turn, count }: Release) {
+        self.acknowledge(id);
+        self.pending.insert(self.seek(id), (Delivery { id, at_ms: 0, count }, NO_CONSUMER));
+        self.released.insert(self.seek_released(id), (id, turn));
+        self.last_turn = self.last_turn.max(turn);
+    }
+
+    /// Removes an id from the list of the consumer of that number.
+    fn disown(&mut self, number: u32, id: StreamId) {
+        if number == NO_CONSUMER {
+            self.released.remove(self.seek_released(id));
+        } else {
+            self.consumers.change(number, |consumer| consumer.pending.remove(consumer.seek(id)));
+        }
+    }
+
+    fn seek_released(&self, id: StreamId) -> At {
+        self.released.seek(|(held, _)| *held < id)
     }
 
     fn seek(&self, id: StreamId) -> At {
@@ -143,8 +210,9 @@ impl Group {
     }
 
     pub(super) fn defrag(&mut self, step: &mut Defrag<'_>) -> ControlFlow<()> {
-        step.each(2, |step, part| match part {
+        step.each(3, |step, part| match part {
             0 => self.pending.defrag(step, |_, _| {}),
+            1 => self.released.defrag(step, |_, _| {}),
             _ => self.consumers.defrag(step, |consumer, step| consumer.pending.defrag(step, |_, _| {})),
         })
     }
@@ -168,7 +236,7 @@ impl Consumer {
 
 impl HeapBytes for Group {
     fn heap_bytes(&self) -> usize {
-        self.pending.heap_bytes() + self.consumers.heap_bytes()
+        self.pending.heap_bytes() + self.consumers.heap_bytes() + self.released.heap_bytes()
     }
 }
 

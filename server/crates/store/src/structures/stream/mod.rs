@@ -8,14 +8,16 @@ mod entries;
 mod group;
 mod id;
 mod named;
+mod producers;
 #[cfg(test)]
 mod tests;
 
 pub use block::{Block, EntryItems, StreamEntry};
 pub use entries::Entries;
-pub use group::{Consumer, ConsumerTimes, Delivery, Group, GroupCursor};
+pub use group::{Consumer, ConsumerTimes, Delivery, Group, GroupCursor, Release};
 pub use id::StreamId;
 pub use named::Named;
+pub use producers::{Idempotence, Message, Producer, Producers, Window};
 
 use std::ops::ControlFlow;
 
@@ -43,6 +45,7 @@ pub struct Stream {
     pub header: StreamHeader,
     entries: Entries,
     groups: Named<Group>,
+    producers: Option<Box<Producers>>,
 }
 
 impl Stream {
@@ -54,6 +57,26 @@ impl Stream {
     /// The consumer groups.
     pub fn groups(&self) -> &Named<Group> {
         &self.groups
+    }
+
+    /// What it remembers of idempotent producers, if it has had one or a setting for them.
+    pub fn producers(&self) -> Option<&Producers> {
+        self.producers.as_deref()
+    }
+
+    /// [`Self::producers`], to be changed. They are made if they are missing.
+    pub fn producers_mut(&mut self) -> &mut Producers {
+        self.producers.get_or_insert_default()
+    }
+
+    /// Forgets all that [`Self::producers`] has.
+    pub fn remove_producers(&mut self) {
+        self.producers = None;
+    }
+
+    /// Whether it has producers or released entries, which no Redis before 8.6 can hold.
+    pub fn has_extras(&self) -> bool {
+        self.producers.is_some() || self.groups.iter().any(|(_, group)| group.released_len() > 0)
     }
 
     /// Appends an entry of at least one field. Does nothing if the id is not greater than the last entry's.
@@ -96,7 +119,8 @@ impl Stream {
 
     /// Bytes taken from the allocator by a boxed stream.
     pub(super) fn used_bytes(&self) -> usize {
-        class_bytes(size_of::<Self>()) + self.entries.heap_bytes() + self.groups.heap_bytes()
+        let producers = self.producers().map_or(0, Producers::used_bytes);
+        class_bytes(size_of::<Self>()) + self.entries.heap_bytes() + self.groups.heap_bytes() + producers
     }
 
     /// One line for each fact; equal for equal streams.
@@ -114,14 +138,24 @@ impl Stream {
                 lines
                     .extend(group.pending_of(consumer, StreamId::ZERO).map(|pending| format!("{pending:?}")));
             }
+            lines.extend(group.released_in_turn().iter().map(|released| format!("released {released:?}")));
+        }
+        if let Some(producers) = self.producers() {
+            lines.push(format!("{:?}", producers.idempotence));
+            lines.extend(producers.messages_from(StreamId::ZERO).map(|message| format!("{message:?}")));
         }
         lines.into_iter().map(String::into_bytes).collect()
     }
 
     pub(super) fn defrag(&mut self, step: &mut Defrag<'_>) -> ControlFlow<()> {
-        step.each(2, |step, part| match part {
-            0 => self.entries.defrag(step),
-            _ => self.groups.defrag(step, Group::defrag),
+        step.each(3, |step, part| match (part, &mut self.producers) {
+            (0, _) => self.entries.defrag(step),
+            (1, _) => self.groups.defrag(step, Group::defrag),
+            (_, Some(producers)) => {
+                step.boxed(producers);
+                producers.defrag(step)
+            }
+            (_, None) => ControlFlow::Continue(()),
         })
     }
 }
@@ -135,7 +169,12 @@ impl Table {
         change: impl FnOnce(&mut Stream) -> R,
     ) -> Option<R> {
         let changed = self.change_collection(hash, key, |entry| match entry.big_mut() {
-            Some(Big::Stream(stream)) => Some(change(stream)),
+            Some(Big::Stream(stream)) => {
+                let result = change(stream);
+                let remembers = stream.producers().is_some_and(|producers| producers.message_count() > 0);
+                entry.mark_expiring_parts(remembers);
+                Some(result)
+            }
             _ => None,
         });
         changed.flatten()

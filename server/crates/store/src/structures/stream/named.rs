@@ -1,4 +1,4 @@
-//! The groups of a stream or the consumers of a group: values that have a name and a stable number.
+//! Values that have a name and a stable number, such as the groups of a stream or the consumers of a group.
 
 use std::ops::ControlFlow;
 
@@ -106,15 +106,19 @@ impl<T: HeapBytes> Named<T> {
     }
 
     pub(super) fn remove(&mut self, name: &[u8]) -> Option<T> {
-        let number = self.number_of(name)?;
-        self.by_name.remove(self.seek(name));
+        self.number_of(name).map(|number| self.remove_at(number))
+    }
+
+    /// Removes the value of a number that is in use.
+    pub(super) fn remove_at(&mut self, number: u32) -> T {
+        self.by_name.remove(self.seek(&self.slot(number).name));
         let slot = self.slots[number as usize].take().expect("the number is in use");
         self.slot_bytes -= slot.heap_bytes();
         self.free.push(number);
         if self.is_empty() {
             (self.slots, self.free) = (Vec::new(), Vec::new());
         }
-        Some(slot.value)
+        slot.value
     }
 
     fn seek(&self, name: &[u8]) -> At {

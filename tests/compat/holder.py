@@ -5,9 +5,10 @@ import sys
 
 settings = json.loads(sys.argv[1])
 if settings["client"].endswith("gevent"):
-    from gevent import monkey
+    from gevent import fileobject, monkey
 
-    monkey.patch_all(sys=True)
+    monkey.patch_all()
+    sys.stdin = fileobject.FileObjectPosix(0, "r")
 
 # These come after the patches.
 # ruff: noqa: E402

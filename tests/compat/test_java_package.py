@@ -47,7 +47,9 @@ def test_the_junit_tests_pass(lone, redis_server, tmp_path):
 def test_maven_builds_a_jar_offline_that_runs_the_lock_of_the_readme(lone, tmp_path):
     source = shutil.copytree(ROOT / "client/java", tmp_path / "source", ignore=shutil.ignore_patterns("target"))
     # Maven writes into its repository, so it gets a copy.
-    repository = shutil.copytree("/usr/share/maven-repo", tmp_path / "repository", ignore_dangling_symlinks=True)
+    repository = tmp_path / "repository"
+    (tmp_path / "java").symlink_to("/usr/share/java")
+    shutil.copytree("/usr/share/maven-repo", repository, symlinks=True)
     run_in(source, "mvn", "-B", "-q", "--offline", f"-Dmaven.repo.local={repository}", "-Pdebian", "package")
     program = re.search(r"```java\n(.*?)```", (source / "README.md").read_text(), re.DOTALL)[1]
     (tmp_path / "Report.java").write_text(program.replace("7000", str(lone.port)))

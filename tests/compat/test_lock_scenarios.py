@@ -308,7 +308,7 @@ def test_a_revoked_holder_is_told_before_the_next_gets_the_lock(tmp_path):
     with harness.carousel(tmp_path).start() as node, lone_holding(node, tmp_path, CLIENTS) as holders:
         rival = Rival(node.port, holders)
         for holder in holders:
-            revoked = json.loads(harness.admin(node, "locks", "revoke", holder.name, "--json"))
+            revoked = json.loads(harness.try_admin(node, "locks", "revoke", holder.name, "--json").stdout)
             assert revoked["ttl_ms"] == SHORT["ttlMs"]
         assert rival.take_over() == {client: ["lost"] for client in CLIENTS}
 
@@ -329,7 +329,7 @@ def test_holders_reconnect_while_their_thread_pools_are_exhausted(tmp_path):
 def test_a_node_that_hangs_costs_no_lock_of_another_node(tmp_path):
     """The lease is long, so that node's slots hang for the whole test, and the proxy port holds back their replies."""
     timing = {"ttlMs": 12_000, "marginMs": 500}
-    with harness.Cluster(proxy=True).create(3) as cluster:
+    with harness.Cluster(lease_ms=20_000, proxy=True).create(3) as cluster:
         relaying, _, hanging = cluster.nodes
         served = {str(number) for number in range(MANY) if cluster.node_of(f"{{{number}}}") is not hanging}
         with holding(tmp_path, PACKAGES, topology="address", ports=[relaying.proxy_port], **timing) as holders:

@@ -42,6 +42,9 @@ class Interrupt(BaseException):
 
 def trace(frame, event, _):
     global countdown
+    # Python drops any exception in the callback of a weak reference, such as that of asyncio's set of tasks.
+    if frame.f_code.co_filename.endswith("_weakrefset.py"):
+        return None
     frame.f_trace_opcodes = True
     countdown -= event == "opcode"
     if countdown == 0:

@@ -1,8 +1,8 @@
 // Renews all sessions of a coordinator, with one pipeline per node, and tells the holders of those that are in doubt.
 //
-// A node answers a pipeline in order, so one slot that hangs delays all pings behind it. The pings that a pipeline has not
-// answered in time are *stalled*. They are sent again apart from the others, in several pipelines. Each of those has neighbouring
-// slots, which mostly have the same primary, and starts from alternate ends. Pings that were seen to hold up a pipeline go last.
+// A relaying node answers a pipeline when it has all replies, so one slot that hangs holds up all of them. The pings of a
+// pipeline that is not answered in time are *stalled*. Each is then sent alone, a limited number at a time, which frees those
+// of healthy slots. They are also repeated together, which frees all at once when the outage ends.
 
 import { codeOf, SessionEndedError } from "./errors.js";
 import type { Session } from "./session.js";
@@ -12,8 +12,10 @@ import { Instant } from "./waiting.js";
 
 /** Timers stand still while the machine is suspended, so the clock is read at least this often. */
 const CLOCK_CHECK_MS = 250;
-/** Per node and attempt. */
-const STALLED_PIPELINES_MAX = 8;
+/** Stalled pings that are under way alone. */
+const ALONE_MAX = 32;
+/** The same, for a ping that has stalled alone before. */
+const ALONE_AGAIN_MAX = 4;
 
 interface Schedule {
     readonly session: Session;
@@ -22,13 +24,14 @@ interface Schedule {
     /** Whether a ping has been sent since the last answered one. */
     isRepeat: boolean;
     isStalled: boolean;
-    /** How often its ping was the first that a pipeline did not answer. */
+    /** How often its ping has stalled alone. */
     holdUps: number;
 }
 
 class Pipeline {
     readonly sent = new Instant();
     readonly replies: unknown[] = [];
+    /** From then on its replies still count, but no ping waits for them. */
     hasStalled = false;
     #handled = 0;
 
@@ -71,7 +74,7 @@ export class Heartbeats {
     readonly #pipelines = new Set<Pipeline>();
     #schedules: Schedule[] = [];
     #timer?: NodeJS.Timeout;
-    #direction = 1;
+    #togetherDueMs = 0;
 
     constructor(ttlMs: number, transport: Transport) {
         this.#periodMs = ttlMs / 3;
@@ -115,8 +118,8 @@ export class Heartbeats {
     }
 
     #sendDue(nowMs: number): void {
-        const prompt = new Map<Address | undefined, Schedule[]>();
-        const stalled = new Map<Address | undefined, Schedule[]>();
+        const prompt: Schedule[] = [];
+        const stalled: Schedule[] = [];
         for (const schedule of this.#schedules) {
             // Sessions that are nearly due go along, and so stay together from then on.
             if (schedule.dueMs > nowMs + (schedule.isRepeat ? 0 : this.#periodMs / 2)) continue;
@@ -126,21 +129,34 @@ export class Heartbeats {
                 continue;
             }
             schedule.isRepeat = true;
-            addTo(schedule.isStalled ? stalled : prompt, this.#transport.routes.get(schedule.session.slot), schedule);
+            (schedule.isStalled ? stalled : prompt).push(schedule);
         }
-        for (const [address, schedules] of prompt) void this.#send(new Pipeline(schedules, address));
-        for (const [address, schedules] of stalled) {
-            for (const part of this.#split(schedules)) void this.#send(new Pipeline(part, address));
-        }
-        if (stalled.size > 0) this.#direction = -this.#direction;
+        this.#sendByNode(prompt);
+        this.#sendStalled(stalled, nowMs);
     }
 
-    *#split(stalled: Schedule[]): Generator<Schedule[]> {
-        stalled.sort((a, b) => (a.session.slot - b.session.slot) * this.#direction);
-        const size = Math.ceil(stalled.length / STALLED_PIPELINES_MAX);
-        for (let start = 0; start < stalled.length; start += size) {
-            yield stalled.slice(start, start + size).sort((a, b) => a.holdUps - b.holdUps);
+    #sendStalled(stalled: Schedule[], nowMs: number): void {
+        let alone = [...this.#pipelines].filter(({ schedules, hasStalled }) => schedules.length === 1 && !hasStalled).length;
+        const waiting: Schedule[] = [];
+        for (const schedule of stalled.sort((a, b) => a.holdUps - b.holdUps)) {
+            if (alone < (schedule.holdUps > 0 ? ALONE_AGAIN_MAX : ALONE_MAX)) {
+                alone++;
+                this.#sendByNode([schedule]);
+            } else {
+                schedule.dueMs = nowMs + RETRY_PAUSE_MS;
+                waiting.push(schedule);
+            }
         }
+        if (waiting.length > 0 && nowMs >= this.#togetherDueMs) {
+            this.#togetherDueMs = nowMs + this.#stallMs;
+            this.#sendByNode(waiting, true);
+        }
+    }
+
+    #sendByNode(schedules: Schedule[], hasStalled = false): void {
+        const groups = new Map<Address | undefined, Schedule[]>();
+        for (const schedule of schedules) addTo(groups, this.#transport.routes.get(schedule.session.slot), schedule);
+        for (const [address, group] of groups) void this.#send(Object.assign(new Pipeline(group, address), { hasStalled }));
     }
 
     async #send(pipeline: Pipeline): Promise<void> {
@@ -198,7 +214,7 @@ export class Heartbeats {
             schedule.isStalled = true;
             schedule.session.heartbeatFailure = failure;
         }
-        unanswered[0].holdUps++;
+        if (pipeline.schedules.length === 1) unanswered[0].holdUps++;
     }
 
     #fail(schedule: Schedule, error: unknown, { sent }: Pipeline): void {

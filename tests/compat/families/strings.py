@@ -43,10 +43,7 @@ class ConditionalStrings(Family):
 
 class Counters(Family):
     TIMES = "[EX seconds | PX milliseconds | EXAT later | PXAT later_ms | PERSIST] [ENX]"
-    FORMS = f"""
-        INCREX n [BYINT amount] [SATURATE] [LBOUND lower] [UBOUND upper] {TIMES}
-        INCREX n BYFLOAT half [SATURATE] [LBOUND lower] [UBOUND upper] {TIMES}
-    """
+    FORMS = f"INCREX n [BYINT amount | BYFLOAT half] [SATURATE] [LBOUND lower] [UBOUND upper] {TIMES}"
     COMPANIONS = f"""
         SET n amount
         GET n

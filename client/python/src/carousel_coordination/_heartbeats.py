@@ -1,9 +1,8 @@
 """Renews all sessions of a coordinator, with one pipeline per node, and tells the holders of those that are in doubt.
 
-A node answers a pipeline in order, so one slot that hangs delays all pings behind it. The pings that a pipeline has not
-answered in time are *stalled*. They are sent again apart from the others, in several pipelines. Each of those has
-neighbouring slots, which mostly have the same primary, and starts from alternate ends. Pings that were seen to hold up
-a pipeline go last.
+A relaying node answers a pipeline when it has all replies, so one slot that hangs holds up all of them. The pings of a
+pipeline that is not answered in time are *stalled*. Each is then sent alone, a limited number at a time, which frees
+those of healthy slots. They are also repeated together, which frees all at once when the outage ends.
 """
 
 import asyncio
@@ -21,8 +20,8 @@ from ._wire import Command, code_of
 
 #: Timers stand still while the machine is suspended, so the clock is read at least this often.
 CLOCK_CHECK_S = 0.25
-#: Per node and attempt.
-STALLED_PIPELINES_MAX = 8
+#: Stalled pings that are under way alone. Fewer, for a ping that has stalled alone before.
+ALONE_MAX, ALONE_AGAIN_MAX = 32, 4
 
 log = logging.getLogger("carousel_coordination")
 
@@ -35,7 +34,7 @@ class Schedule:
     #: Whether a ping has been sent since the last answered one.
     is_repeat: bool = False
     is_stalled: bool = False
-    #: How often its ping was the first that a pipeline did not answer.
+    #: How often its ping has stalled alone.
     hold_ups: int = 0
 
 
@@ -49,6 +48,7 @@ class Pipeline:
     #: The connection appends to it, perhaps in another thread.
     replies: list[Any] = field(default_factory=list)
     handled: int = 0
+    #: From then on its replies still count, but no ping waits for them.
     has_stalled: bool = False
 
     def commands(self) -> list[Command]:
@@ -78,7 +78,7 @@ class Heartbeats:
         self._pipelines: set[Pipeline] = set()
         self._tasks: set[asyncio.Task[None]] = set()
         self._is_running = False
-        self._direction = 1
+        self._together_due = 0.0
 
     def add(self, session: Session) -> None:
         """Renews the session until it ends. Closes it when it has had no user between two heartbeats."""
@@ -132,7 +132,8 @@ class Heartbeats:
         first_due = min((schedule.due for schedule in self._schedules), default=math.inf)
         if first_due > moment:
             return first_due - moment
-        groups: dict[tuple[Address | None, bool], list[Schedule]] = defaultdict(list)
+        prompt: list[Schedule] = []
+        stalled: list[Schedule] = []
         for schedule in self._schedules:
             # Sessions that are nearly due go along, and so stay together from then on.
             if schedule.due > moment + (0 if schedule.is_repeat else self._period_s / 2):
@@ -142,19 +143,31 @@ class Heartbeats:
                 schedule.session.retire()
                 continue
             schedule.is_repeat = True
-            groups[self._transport.routes.get(schedule.session.slot), schedule.is_stalled].append(schedule)
-        for (address, is_stalled), schedules in groups.items():
-            for part in self._split(schedules) if is_stalled else [schedules]:
-                self._start(Pipeline(part, address))
-        if any(is_stalled for _, is_stalled in groups):
-            self._direction = -self._direction
+            (stalled if schedule.is_stalled else prompt).append(schedule)
+        self._start_by_node(prompt)
+        self._send_stalled(stalled, moment)
         return RETRY_PAUSE_S
 
-    def _split(self, stalled: list[Schedule]) -> list[list[Schedule]]:
-        stalled.sort(key=lambda schedule: schedule.session.slot * self._direction)
-        size = math.ceil(len(stalled) / STALLED_PIPELINES_MAX)
-        parts = (stalled[start : start + size] for start in range(0, len(stalled), size))
-        return [sorted(part, key=lambda schedule: schedule.hold_ups) for part in parts]
+    def _send_stalled(self, stalled: list[Schedule], moment: float) -> None:
+        alone = sum(len(pipeline.schedules) == 1 and not pipeline.has_stalled for pipeline in self._pipelines)
+        waiting = []
+        for schedule in sorted(stalled, key=lambda schedule: schedule.hold_ups):
+            if alone < (ALONE_AGAIN_MAX if schedule.hold_ups else ALONE_MAX):
+                alone += 1
+                self._start_by_node([schedule])
+            else:
+                schedule.due = moment
+                waiting.append(schedule)
+        if waiting and moment >= self._together_due:
+            self._together_due = moment + self._stall_s
+            self._start_by_node(waiting, has_stalled=True)
+
+    def _start_by_node(self, schedules: list[Schedule], has_stalled: bool = False) -> None:
+        groups: dict[Address | None, list[Schedule]] = defaultdict(list)
+        for schedule in schedules:
+            groups[self._transport.routes.get(schedule.session.slot)].append(schedule)
+        for address, group in groups.items():
+            self._start(Pipeline(group, address, has_stalled=has_stalled))
 
     def _start(self, pipeline: Pipeline) -> None:
         self._pipelines.add(pipeline)
@@ -202,7 +215,7 @@ class Heartbeats:
             schedule.due = now()
             schedule.is_stalled = True
             schedule.session.heartbeat_failure = TimeoutError("a heartbeat got no answer")
-        if unanswered:
+        if unanswered and len(pipeline.schedules) == 1:
             unanswered[0].hold_ups += 1
 
     def _fail(self, schedules: list[Schedule], error: Exception) -> None:

@@ -6,7 +6,7 @@ use std::fs::File;
 use anyhow::{Context, Result, bail, ensure};
 use carousel_commands::{EffectSink, Exec, LogRoom, Now, PAYLOAD_BYTES_MAX, Tables, execute};
 use carousel_protocol::command_table::{CommandId as Id, CommandSpec, Flags, Group, Place, lookup};
-use carousel_protocol::resp::{ArgRange, Argv, Reply, ReplyWriter, Version, parse_reply};
+use carousel_protocol::resp::{ArgRange, Argv, ReplyWriter, Version, parse_reply};
 use carousel_protocol::{Database, ShardId, key_slot};
 use carousel_store::rdb::file::{FileWriter, Record};
 use carousel_store::{KeyHasher, rdb};

@@ -15,14 +15,15 @@ import java.util.Set;
 /**
  * Renews all sessions of a coordinator, with one pipeline per node, and tells the holders of those that are in doubt.
  *
- * <p>A node answers a pipeline in order, so one slot that hangs delays all pings behind it. The pings that a pipeline
- * has not answered in time are <em>stalled</em>. They are sent again apart from the others, in several pipelines. Each
- * of those has neighbouring slots, which mostly have the same primary, and starts from alternate ends. Pings that were
- * seen to hold up a pipeline go last.
+ * <p>A relaying node answers a pipeline when it has all replies, so one slot that hangs holds up all of them. The pings
+ * of a pipeline that is not answered in time are <em>stalled</em>. Each is then sent alone, a limited number at a time,
+ * which frees those of healthy slots. They are also repeated together, which frees all at once when the outage ends.
  */
 final class Heartbeats {
-    /** Per node and attempt. */
-    private static final int STALLED_PIPELINES_MAX = 8;
+    /** Stalled pings that are under way alone. */
+    private static final int ALONE_MAX = 32;
+    /** The same, for a ping that has stalled alone before. */
+    private static final int ALONE_AGAIN_MAX = 4;
     private static final byte[] ASKING = Resp.encode(List.of("ASKING"));
 
     private final Sessions sessions;
@@ -33,7 +34,7 @@ final class Heartbeats {
     private final Set<Pipeline> pipelines = new HashSet<>();
     /** The pings that were redirected since the last tick. */
     private final Map<Route, List<Schedule>> redirected = new HashMap<>();
-    private int direction = 1;
+    private long togetherDueMs = Clock.nowMs();
 
     private static final class Schedule {
         private final Session session;
@@ -42,7 +43,7 @@ final class Heartbeats {
         /** Whether a ping has been sent since the last answered one. */
         private boolean isRepeat;
         private boolean isStalled;
-        /** How often its ping was the first that a pipeline did not answer. */
+        /** How often its ping has stalled alone. */
         private int holdUps;
 
         private Schedule(Session session, long dueMs) {
@@ -60,6 +61,7 @@ final class Heartbeats {
         private final Route route;
         private final long sentMs = Clock.nowMs();
         private int answered;
+        /** From then on its replies still count, but no ping waits for them. */
         private boolean hasStalled;
 
         private Pipeline(List<Schedule> schedules, Route route) {
@@ -101,7 +103,7 @@ final class Heartbeats {
             schedule.session.checkLive(nowMs + Background.TICK_MS / 2);
             isAnyDue |= schedule.dueMs <= nowMs;
         }
-        redirected.forEach((route, group) -> start(group, route));
+        redirected.forEach((route, group) -> start(group, route, false));
         redirected.clear();
         if (isAnyDue) {
             sendDue(nowMs);
@@ -109,8 +111,8 @@ final class Heartbeats {
     }
 
     private void sendDue(long nowMs) {
-        Map<Route, List<Schedule>> prompt = new HashMap<>();
-        Map<Route, List<Schedule>> stalled = new HashMap<>();
+        List<Schedule> prompt = new ArrayList<>();
+        List<Schedule> stalled = new ArrayList<>();
         for (Schedule schedule : schedules) {
             // Sessions that are nearly due go along, and so stay together from then on.
             if (schedule.dueMs > nowMs + (schedule.isRepeat ? 0 : periodMs / 2)) {
@@ -122,28 +124,43 @@ final class Heartbeats {
                 continue;
             }
             schedule.isRepeat = true;
+            (schedule.isStalled ? stalled : prompt).add(schedule);
+        }
+        startByNode(prompt, false);
+        sendStalled(stalled, nowMs);
+    }
+
+    private void sendStalled(List<Schedule> stalled, long nowMs) {
+        long alone = pipelines.stream().filter(each -> each.schedules.size() == 1 && !each.hasStalled).count();
+        List<Schedule> waiting = new ArrayList<>();
+        stalled.sort(Comparator.comparingInt(schedule -> schedule.holdUps));
+        for (Schedule schedule : stalled) {
+            if (alone < (schedule.holdUps > 0 ? ALONE_AGAIN_MAX : ALONE_MAX)) {
+                alone++;
+                startByNode(List.of(schedule), false);
+            } else {
+                schedule.dueMs = nowMs;
+                waiting.add(schedule);
+            }
+        }
+        if (!waiting.isEmpty() && nowMs >= togetherDueMs) {
+            togetherDueMs = nowMs + stallMs;
+            startByNode(waiting, true);
+        }
+    }
+
+    private void startByNode(List<Schedule> all, boolean hasStalled) {
+        Map<Route, List<Schedule>> groups = new HashMap<>();
+        for (Schedule schedule : all) {
             Route route = new Route(transport.routes.get(schedule.session.slot), false, 0);
-            (schedule.isStalled ? stalled : prompt).computeIfAbsent(route, any -> new ArrayList<>()).add(schedule);
+            groups.computeIfAbsent(route, any -> new ArrayList<>()).add(schedule);
         }
-        prompt.forEach((route, group) -> start(group, route));
-        stalled.forEach((route, group) -> startApart(group, route));
-        if (!stalled.isEmpty()) {
-            direction = -direction;
-        }
+        groups.forEach((route, group) -> start(group, route, hasStalled));
     }
 
-    private void startApart(List<Schedule> stalled, Route route) {
-        stalled.sort(Comparator.comparingInt(schedule -> schedule.session.slot * direction));
-        int size = (stalled.size() + STALLED_PIPELINES_MAX - 1) / STALLED_PIPELINES_MAX;
-        for (int first = 0; first < stalled.size(); first += size) {
-            List<Schedule> part = new ArrayList<>(stalled.subList(first, Math.min(first + size, stalled.size())));
-            part.sort(Comparator.comparingInt(schedule -> schedule.holdUps));
-            start(part, route);
-        }
-    }
-
-    private void start(List<Schedule> group, Route route) {
+    private void start(List<Schedule> group, Route route, boolean hasStalled) {
         Pipeline pipeline = new Pipeline(group, route);
+        pipeline.hasStalled = hasStalled;
         pipelines.add(pipeline);
         sessions.background.workers.execute(() -> send(pipeline));
     }
@@ -230,7 +247,9 @@ final class Heartbeats {
             schedule.isStalled = true;
             schedule.session.heartbeatFailure = failure;
         }
-        unanswered.get(0).holdUps++;
+        if (pipeline.schedules.size() == 1) {
+            unanswered.get(0).holdUps++;
+        }
     }
 
     private void fail(Schedule schedule, Exception error) {

@@ -58,6 +58,9 @@ def test_a_standalone_cluster_is_upgraded_and_then_sharded_under_load(cluster):
                 refused = harness.try_admin(first, "database", "shard", 0, "--only", "load:")
                 assert "Sharding by prefix" in refused.stderr
                 assert "Listing and revoking locks" in harness.try_admin(first, "locks").stderr
+                for request in ("INCREX n", "XNACK s g FAIL IDS 1 1", "XADD s MAXLEN 5 IDMP p m * a 1"):
+                    for upgraded in (first, second):
+                        assert "Upgrade all nodes" in ask(upgraded.port, *request.split()).text
                 assert old_protocol >= 8 or isinstance(move_between_databases(first), Error)
             assert trim(second) == ["0", "9"]
             end()
@@ -66,6 +69,7 @@ def test_a_standalone_cluster_is_upgraded_and_then_sharded_under_load(cluster):
             cluster.settled(balanced=True, seconds=120)
         await_newest_protocol(cluster)
         assert move_between_databases(first) == 1
+        assert ask(first.port, "INCREX", "n") == [1, 1]
         ledger.take_errors()
         cluster.admin("database", "shard", 0, "--only", "load:")
         assert ledger.take_errors() == []

@@ -69,7 +69,10 @@ pub(super) const ROWS: &[CommandSpec] = &[
 pub(super) const LATER_ROWS: &[CommandSpec] = &[
     command(CommandId::XNack, "XNACK", AtLeast(7), Keys::FIRST, Place::Key, FAST_WRITE)
         .access(&[Update])
-        .docs("8.8.0", "Takes pending entries from their consumer, so that any other can claim them at once."),
+        .docs(
+            "8.8.0",
+            "Takes pending entries from their consumer, so that any other can claim them at once.",
+        ),
     command(CommandId::XCfgSet, "XCFGSET", AtLeast(2), Keys::FIRST, Place::Key, FAST_WRITE)
         .access(&[Update])
         .docs("8.6.0", "Sets what a stream remembers of its idempotent producers."),

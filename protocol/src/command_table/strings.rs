@@ -66,7 +66,6 @@ pub(super) const ROWS: &[CommandSpec] = &[
 ];
 
 /// Their ids come after those of released versions.
-pub(super) const LATER_ROWS: &[CommandSpec] = &[
-    command(CommandId::IncrEx, "INCREX", AtLeast(2), Keys::FIRST, Place::Key, FAST_GROWING)
-        .docs("8.8.0", "Adds to a number within bounds, and can set its expiry. A missing key counts as 0."),
-];
+pub(super) const LATER_ROWS: &[CommandSpec] =
+    &[command(CommandId::IncrEx, "INCREX", AtLeast(2), Keys::FIRST, Place::Key, FAST_GROWING)
+        .docs("8.8.0", "Adds to a number within bounds, and can set its expiry. A missing key counts as 0.")];

@@ -22,7 +22,7 @@ use super::window::{Ahead, Window};
 use super::work::{Task, Work};
 use crate::all_nodes::scope::Scoped;
 use crate::execute::attempt::{Terms, attempt};
-use crate::execute::{Executed, caller, error_reply, malformed, script, takes_steps};
+use crate::execute::{Executed, caller, each_shard, error_reply, malformed, script, takes_steps};
 use crate::plan::{
     CROSS_SLOT, Plan, Rejection, Relayed, Target, may_write, plan, route_forwarded, uses_database,
 };
@@ -122,7 +122,14 @@ impl Connection {
         }
         if matches!(
             spec.id,
-            CommandId::CoOpen | CommandId::CoClose | CommandId::FlushAll | CommandId::FlushDb | CommandId::IncrEx | CommandId::XNack | CommandId::XCfgSet | CommandId::XAdd
+            CommandId::CoOpen
+                | CommandId::CoClose
+                | CommandId::FlushAll
+                | CommandId::FlushDb
+                | CommandId::IncrEx
+                | CommandId::XNack
+                | CommandId::XCfgSet
+                | CommandId::XAdd
         ) {
             self.handle.enter_own().core.config.admit_recent_command(spec.id, argv)?;
         }
@@ -184,6 +191,11 @@ impl Connection {
             Plan::Relayed(relayed) => self.run_relayed(now, relayed, spec, argv),
             Plan::Session | Plan::Transaction if let Some(behind) = self.behind_relayed(spec, argv) => {
                 Ok(behind)
+            }
+            Plan::Data(Target::All) | Plan::EachShard(Target::All)
+                if let Some(begun) = self.read_all_at_once(now, spec, argv) =>
+            {
+                Ok(begun)
             }
             Plan::Data(Target::One(..) | Target::All) if spec.place == Place::AllShards => {
                 self.run_on_all(now, spec, argv)
@@ -339,6 +351,20 @@ impl Connection {
         let (result, waits) =
             (transaction.execute(spec, argv, target, &mut self.batch.out), transaction.finish());
         result.map(|()| self.replied(waits, may_write(spec), start))
+    }
+
+    /// Spares a read of all shards the locks of all slots, or the way through their threads.
+    fn read_all_at_once(&mut self, now: Now, spec: &'static CommandSpec, argv: Argv<'_>) -> Option<Begun> {
+        let is_spread = self.view.shard_count > 1 && self.session.only_shard.is_none();
+        let is_simple = matches!(spec.id, CommandId::DbSize | CommandId::Keys | CommandId::RandomKey);
+        if !(is_simple && is_spread && self.view.may_cross_slots) {
+            return None;
+        }
+        let command = self.owned(spec, argv);
+        let (reply, waits) = each_shard::try_at_once(&self.handle, now, &command, self.session.version)?;
+        let start = self.batch.out.len();
+        self.batch.out.extend(reply);
+        Some(self.replied(waits, false, start))
     }
 
     fn run_on_all(&mut self, now: Now, spec: &'static CommandSpec, argv: Argv<'_>) -> Flow {

@@ -3,10 +3,10 @@
 use std::pin::pin;
 use std::rc::Rc;
 
-use carousel_commands::{draw, parse_scan_cursor, scan_cursor_shard};
+use carousel_commands::{Now, draw, parse_scan_cursor, scan_cursor_shard};
 use carousel_node::limits;
 use carousel_protocol::ShardId;
-use carousel_protocol::command_table::{CommandSpec, Merge};
+use carousel_protocol::command_table::{CommandId, CommandSpec, Merge};
 use carousel_protocol::resp::number::parse_i64;
 use carousel_protocol::resp::{Reply, Version, parse_reply};
 use carousel_runtime::current;
@@ -18,7 +18,40 @@ use super::{Failure, reply_of};
 use crate::plan::Target;
 use crate::transaction::footprint::Footprint;
 use crate::transaction::local::Transaction;
-use crate::worker::{LogSpace, ShardHandle, waits_on};
+use crate::worker::{LogSpace, ShardHandle, Waits, waits_on};
+
+/// On a shard with more keys, `KEYS` takes longer than locking all slots does.
+const LISTED_AT_ONCE_MAX: usize = 4096;
+
+/// Executes `DBSIZE`, `KEYS` or `RANDOMKEY` on this thread, one shard after the other. `None` if the caller must take the slower
+/// way: a shard was busy, or the parts do not show one moment.
+///
+/// They do if no shard has had a key made or removed, or a slot locked, between its part and the last one.
+pub(crate) fn try_at_once(
+    handle: &ShardHandle,
+    now: Now,
+    command: &OwnedCommand,
+    version: Version,
+) -> Option<(Vec<u8>, Waits)> {
+    let state_of = |core: &Shard| (core.tables.count_changes(), core.locks.grants());
+    let (mut parts, mut states, mut waits) = (Vec::new(), Vec::new(), Waits::new());
+    for id in handle.shards() {
+        let mut shard = handle.try_enter(id)?;
+        let (core, log) = shard.core_and_log();
+        if command.spec.id == CommandId::Keys && core.tables.keys_total() > LISTED_AT_ONCE_MAX {
+            return None;
+        }
+        let mut out = Vec::new();
+        let holds = command.execute(core, now, version, &mut out, &|bytes| log.reserve(bytes)).ok()?;
+        waits.extend(waits_on(id, holds));
+        parts.push(Part::new(core, command, out));
+        states.push(state_of(core));
+    }
+    states.pop();
+    let is_unchanged = |(id, state)| handle.try_enter(id).is_some_and(|shard| state_of(&shard.core) == state);
+    let is_valid = command.spec.merge == Merge::Any || handle.shards().zip(states).all(is_unchanged);
+    is_valid.then(|| (merge(command.spec, version, parts), waits))
+}
 
 /// Executes a command whose plan is `EachShard`.
 pub(crate) async fn execute(
@@ -121,13 +154,13 @@ impl Part {
         if command.spec.merge != Merge::Any {
             return Self { reply, weight: (0, 0) };
         }
-        let keys = core
-            .stats()
-            .keys_by_database()
-            .iter()
-            .find(|of| of.database == command.database)
-            .map_or(0, |of| of.keys);
-        Self { reply, weight: (keys as usize, core.tables.roll()) }
+        // Only a member has slots that it does not serve.
+        let keys =
+            core.tables.keys_in(command.database).filter(|_| core.cluster().is_none()).unwrap_or_else(|| {
+                let counted = core.stats().keys_by_database();
+                counted.iter().find(|of| of.database == command.database).map_or(0, |of| of.keys as usize)
+            });
+        Self { reply, weight: (keys, core.tables.roll()) }
     }
 }
 

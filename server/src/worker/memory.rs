@@ -66,8 +66,13 @@ impl ShardGuard<'_> {
         let samples = (settings.maxmemory_samples as usize).min(limits::EVICT_SAMPLES_MAX);
         let limit_bytes = handle.node.limit_for_keys(self.is_member()).map(|bytes| bytes as usize);
         let eviction = EvictionRules { scope, order, samples };
-        let rules =
-            MemoryRules { limit_bytes, eviction, tracking: settings.tracking(), packing: settings.packing(), window: settings.window.within_bounds() };
+        let rules = MemoryRules {
+            limit_bytes,
+            eviction,
+            tracking: settings.tracking(),
+            packing: settings.packing(),
+            window: settings.window.within_bounds(),
+        };
         let core = &mut self.core;
         core.upkeep().set_memory(handle.now(), rules);
         core.config.options.limits.feed_bytes = handle.node.feed_bytes_of(id, core.stats().feed_bytes());

@@ -180,7 +180,9 @@ fn write<'a>(spec: &CommandSpec, database: u64, args: &[&'a [u8]]) -> Option<Wri
         | Id::HExpire
         | Id::HPExpire
         | Id::HGetEx => How::Recopy,
-        Id::SPop | Id::XAutoClaim | Id::IncrEx | Id::IncrByFloat | Id::HIncrByFloat | Id::Migrate => How::Recopy,
+        Id::SPop | Id::XAutoClaim | Id::IncrEx | Id::IncrByFloat | Id::HIncrByFloat | Id::Migrate => {
+            How::Recopy
+        }
         Id::Sort | Id::GeoSearchStore | Id::GeoRadius | Id::GeoRadiusByMember => How::Recopy,
         // The payload may be too long, or have expiring fields.
         Id::Restore | Id::RestoreAsking => How::Recopy,

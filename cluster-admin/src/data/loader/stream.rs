@@ -41,7 +41,8 @@ pub(super) fn write(
 ) -> Result<(), LoadError> {
     let mut outline = Outline::read(payload)?;
     // The skeleton gets the oldest kind that holds it, so a server that reads the payload reads that too.
-    let version = if payload[0] == KIND_WITHOUT_ACTIVE_TIMES { rdb::VERSION } else { rdb::VERSION_WITH_RELEASES };
+    let version =
+        if payload[0] == KIND_WITHOUT_ACTIVE_TIMES { rdb::VERSION } else { rdb::VERSION_WITH_RELEASES };
     let mut deleted = outline.pending_ids();
     if !deleted.is_empty() {
         each_part(payload, |part| {

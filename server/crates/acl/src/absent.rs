@@ -4,10 +4,7 @@
 
 /// A prefix, and the names that follow it.
 const NAMES: [(&str, &str); 15] = [
-    (
-        "",
-        "commandlog hotkeys pfdebug pfselftest psync replconf sflush sync trimslots xidmprecord",
-    ),
+    ("", "commandlog hotkeys pfdebug pfselftest psync replconf sflush sync trimslots xidmprecord"),
     ("@", "array timeseries"),
     (
         "ar",

@@ -116,7 +116,9 @@ fn uses_all(id: CommandId, argv: Argv<'_>) -> bool {
         CommandId::SlowLog => is("GET"),
         CommandId::Cluster => is("MIGRATESLOTS") || is("CANCELSLOTMIGRATIONS"),
         // Only the exceptions are listed, so that a new subcommand starts closed.
-        CommandId::Carousel => !(is("STATUS") || is("SLOTS") || is("LOCKS") || is("DATABASE") && argv.len() == 2),
+        CommandId::Carousel => {
+            !(is("STATUS") || is("SLOTS") || is("LOCKS") || is("DATABASE") && argv.len() == 2)
+        }
         _ => false,
     }
 }

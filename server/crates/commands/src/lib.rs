@@ -37,7 +37,6 @@ pub use data::coordination::{
     version_tracked_writes, writes_lock,
 };
 pub use data::database::is_flush;
-pub use data::stream::names_producer;
 pub use data::dump::{DumpPosition, PAYLOAD_BYTES_MAX, dump_piece};
 pub use data::exec::{Exec, LogRoom, execute};
 pub use data::home::{home_of, slots_of_keys};
@@ -50,6 +49,7 @@ pub use data::scan::{
 pub use data::sort::{looked_up_keys, looks_up_keys};
 pub use data::sorted_set::members_in_range;
 pub use data::stream::SplitRead;
+pub use data::stream::names_producer;
 pub use effect::{
     Audience, DirtyFlag, Effect, EffectError, EffectIter, EffectSink, EffectsBuf, Interest, Items, ItemsBuf,
     ItemsIter, KeyPlace, KeyTracker, WeakDirtyFlag, append_payload, join_payloads, without_deleted_keys,

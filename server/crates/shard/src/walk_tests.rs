@@ -1,6 +1,9 @@
 use carousel_commands::{Items, NewEntry, RowsBuf, StreamChange};
 use carousel_protocol::ShardId;
-use carousel_store::{Idempotence, Message, Release, ConsumerTimes, Delivery, GroupCursor, Stream, StreamHeader, StreamId, Table, View};
+use carousel_store::{
+    ConsumerTimes, Delivery, GroupCursor, Idempotence, Message, Release, Stream, StreamHeader, StreamId,
+    Table, View,
+};
 use proptest::prelude::*;
 
 use super::*;
@@ -327,7 +330,8 @@ impl Source {
         let ids: RowsBuf<StreamId> = range.clone().map(id).collect();
         let pending: RowsBuf<Delivery> =
             range.clone().map(|ms| Delivery { id: id(ms), at_ms, count: 1 }).collect();
-        let released: RowsBuf<Release> = range.clone().map(|ms| Release { id: id(ms), turn: at_ms, count: 2 }).collect();
+        let released: RowsBuf<Release> =
+            range.clone().map(|ms| Release { id: id(ms), turn: at_ms, count: 2 }).collect();
         let times = ConsumerTimes { seen_ms: at_ms, active_ms: None };
         let change = match kind {
             0 | 1 => StreamChange::Append { entries: entries.rows() },
@@ -342,7 +346,9 @@ impl Source {
             8 => StreamChange::DropConsumer { group, consumer },
             9 => StreamChange::Ack { group, ids: ids.rows() },
             14 | 15 => StreamChange::Release { group, releases: released.rows() },
-            16 | 17 => StreamChange::Remember(Message { producer: group, name: consumer, id: id(range.start) }),
+            16 | 17 => {
+                StreamChange::Remember(Message { producer: group, name: consumer, id: id(range.start) })
+            }
             18 => StreamChange::Forget { ids: ids.rows() },
             19 => StreamChange::Idempotence(Idempotence { added: at_ms, ..Idempotence::default() }),
             20 => StreamChange::DropProducers,

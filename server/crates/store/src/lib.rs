@@ -58,8 +58,8 @@ pub use structures::list::{List, ListBackIter, ListIter};
 pub use structures::segment::SEGMENT_ENTRIES_MAX;
 pub use structures::sorted_set::{SortedSet, SortedSetIter};
 pub use structures::stream::{
-    Block, Consumer, ConsumerTimes, Delivery, Entries, EntryItems, Group, GroupCursor, Idempotence, Message, Named, Producer, Producers, Release, Stream,
-    StreamEntry, StreamHeader, StreamId, Window,
+    Block, Consumer, ConsumerTimes, Delivery, Entries, EntryItems, Group, GroupCursor, Idempotence, Message,
+    Named, Producer, Producers, Release, Stream, StreamEntry, StreamHeader, StreamId, Window,
 };
 pub use structures::table::{PrefetchDepth, Table, TableIter, TakenKey};
 

@@ -48,14 +48,18 @@ pub fn translate(key: &[u8], change: StreamChange<'_>, before: &Stream, emit: &m
             }
         }
         StreamChange::Release { group, releases }
-            if has_group(group) && releases.iter().all(|release| before.entries().get(release.id).is_some()) =>
+            if has_group(group)
+                && releases.iter().all(|release| before.entries().get(release.id).is_some()) =>
         {
             for Release { id, count, .. } in releases.iter() {
                 let delivery = Delivery { id, at_ms: 0, count: count.min(i64::MAX as u64) };
                 claim_command(key, group, RELEASED_CONSUMER.as_bytes(), delivery, &mut *emit);
             }
         }
-        StreamChange::Idempotence(_) | StreamChange::Remember(_) | StreamChange::Forget { .. } | StreamChange::DropProducers => {}
+        StreamChange::Idempotence(_)
+        | StreamChange::Remember(_)
+        | StreamChange::Forget { .. }
+        | StreamChange::DropProducers => {}
         StreamChange::Ack { group, ids } => with_ids(&[b"XACK", key, group], ids.iter(), emit),
         StreamChange::Header(header) if header == before.header => {}
         // `XSETID` refuses some headers that a stream can have.

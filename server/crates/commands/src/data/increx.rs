@@ -75,7 +75,13 @@ impl<'a> Options<'a> {
     }
 
     /// Writes the new value of a key that had the expiry `before`. `named` is that of the options.
-    fn write(&self, exec: &mut Exec<'_>, (at, key): (KeyAt, &[u8]), value: &[u8], [before, named]: [Option<u64>; 2]) {
+    fn write(
+        &self,
+        exec: &mut Exec<'_>,
+        (at, key): (KeyAt, &[u8]),
+        value: &[u8],
+        [before, named]: [Option<u64>; 2],
+    ) {
         let keeps = self.expiry == ExpiryOption::Unsaid || self.keeps_expiry && before.is_some();
         if !keeps && named.is_some_and(|at_ms| at_ms <= exec.now.unix_ms) {
             exec.tables.remove(at, key, exec.effects);
@@ -103,9 +109,16 @@ pub(super) fn increx(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     }
 }
 
-fn add_integer(exec: &mut Exec<'_>, (at, key): (KeyAt, &[u8]), options: &Options<'_>, amount: i64) -> Outcome {
-    let lower = options.lower.map_or(Ok(i64::MIN), |text| whole(text, "LBOUND is not an integer or out of range"))?;
-    let upper = options.upper.map_or(Ok(i64::MAX), |text| whole(text, "UBOUND is not an integer or out of range"))?;
+fn add_integer(
+    exec: &mut Exec<'_>,
+    (at, key): (KeyAt, &[u8]),
+    options: &Options<'_>,
+    amount: i64,
+) -> Outcome {
+    let lower =
+        options.lower.map_or(Ok(i64::MIN), |text| whole(text, "LBOUND is not an integer or out of range"))?;
+    let upper =
+        options.upper.map_or(Ok(i64::MAX), |text| whole(text, "UBOUND is not an integer or out of range"))?;
     if lower > upper {
         return Err(BOUNDS_CROSS);
     }
@@ -127,15 +140,25 @@ fn add_integer(exec: &mut Exec<'_>, (at, key): (KeyAt, &[u8]), options: &Options
     Ok(())
 }
 
-fn add_float(exec: &mut Exec<'_>, (at, key): (KeyAt, &[u8]), options: &Options<'_>, amount: LongDouble) -> Outcome {
-    let lower = options.lower.map_or(Ok(LongDouble::MAX.negated()), |text| float(text, "LBOUND is not a valid float"))?;
-    let upper = options.upper.map_or(Ok(LongDouble::MAX), |text| float(text, "UBOUND is not a valid float"))?;
+fn add_float(
+    exec: &mut Exec<'_>,
+    (at, key): (KeyAt, &[u8]),
+    options: &Options<'_>,
+    amount: LongDouble,
+) -> Outcome {
+    let lower = options
+        .lower
+        .map_or(Ok(LongDouble::MAX.negated()), |text| float(text, "LBOUND is not a valid float"))?;
+    let upper =
+        options.upper.map_or(Ok(LongDouble::MAX), |text| float(text, "UBOUND is not a valid float"))?;
     if upper.is_below(lower) {
         return Err(BOUNDS_CROSS);
     }
     let named = options.expire_at_ms(exec.now.unix_ms)?;
     let (old, before) = match exec.find_string(at, key)? {
-        Some(entry) => (LongDouble::parse(entry.bytes()).ok_or(CommandError::NotAFloat)?, entry.expire_at_ms()),
+        Some(entry) => {
+            (LongDouble::parse(entry.bytes()).ok_or(CommandError::NotAFloat)?, entry.expire_at_ms())
+        }
         None => (LongDouble::ZERO, None),
     };
     if !old.is_finite() {

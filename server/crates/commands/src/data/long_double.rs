@@ -78,7 +78,9 @@ impl LongDouble {
     /// The number with the other sign.
     pub(super) fn negated(self) -> Self {
         match self {
-            Self::Finite { negative, mantissa, exponent } => Self::Finite { negative: !negative, mantissa, exponent },
+            Self::Finite { negative, mantissa, exponent } => {
+                Self::Finite { negative: !negative, mantissa, exponent }
+            }
             Self::Infinite { negative } => Self::Infinite { negative: !negative },
             Self::NotANumber => self,
         }

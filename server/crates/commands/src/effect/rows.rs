@@ -56,7 +56,11 @@ impl Row for Release {
     type Read<'a> = Self;
 
     fn take(bytes: &mut &[u8]) -> Option<Self> {
-        Some(Self { id: StreamId::take(bytes)?, turn: take_varint(bytes).ok()?, count: take_varint(bytes).ok()? })
+        Some(Self {
+            id: StreamId::take(bytes)?,
+            turn: take_varint(bytes).ok()?,
+            count: take_varint(bytes).ok()?,
+        })
     }
 }
 

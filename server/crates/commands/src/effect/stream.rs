@@ -25,7 +25,8 @@
 
 use carousel_protocol::varint::{VARINT_BYTES_MAX, put_varint};
 use carousel_store::{
-    ConsumerTimes, Delivery, GroupCursor, Idempotence, KeyHasher, Message, Release, Stream, StreamHeader, StreamId, Table, Window,
+    ConsumerTimes, Delivery, GroupCursor, Idempotence, KeyHasher, Message, Release, Stream, StreamHeader,
+    StreamId, Table, Window,
 };
 
 use super::codec::{EffectError, EffectIter, put_bytes};
@@ -146,7 +147,14 @@ impl<'a> StreamChange<'a> {
 
     /// Whether it can end the wait of a blocked reader.
     pub(super) fn may_wake(&self) -> bool {
-        matches!(self, Self::Append { .. } | Self::Header(_) | Self::Group { .. } | Self::DropGroup { .. } | Self::Release { .. })
+        matches!(
+            self,
+            Self::Append { .. }
+                | Self::Header(_)
+                | Self::Group { .. }
+                | Self::DropGroup { .. }
+                | Self::Release { .. }
+        )
     }
 
     /// An upper bound on the bytes of its effect on a key.
@@ -205,7 +213,8 @@ impl<'a> StreamChange<'a> {
                 return acknowledged.unwrap_or(0);
             }
             Self::Release { group, releases } => {
-                stream.change_group(group, |group| releases.iter().for_each(|release| group.release(release)));
+                stream
+                    .change_group(group, |group| releases.iter().for_each(|release| group.release(release)));
             }
             Self::Idempotence(idempotence) => stream.producers_mut().idempotence = idempotence,
             Self::Remember(message) => stream.producers_mut().remember(message),
@@ -305,7 +314,9 @@ impl<'a> StreamChange<'a> {
                 added: from.varint()?,
                 duplicates: from.varint()?,
             }),
-            REMEMBER => Self::Remember(Message { producer: from.bytes()?, name: from.bytes()?, id: id(from)? }),
+            REMEMBER => {
+                Self::Remember(Message { producer: from.bytes()?, name: from.bytes()?, id: id(from)? })
+            }
             FORGET => Self::Forget { ids: rows(from)? },
             DROP_PRODUCERS => Self::DropProducers,
             other => return Err(EffectError::UnknownKind(other)),

@@ -32,7 +32,11 @@ fn stream_changes() -> [StreamChange<'static>; 11] {
         StreamChange::Pending { group, consumer, deliveries: Rows::checked(b"\x01\x02\x03\x04").unwrap() },
         StreamChange::Ack { group, ids },
         StreamChange::Release { group, releases: Rows::checked(b"\x01\x02\x03\x04").unwrap() },
-        StreamChange::Idempotence(carousel_store::Idempotence { added: 3, duplicates: 1, ..Default::default() }),
+        StreamChange::Idempotence(carousel_store::Idempotence {
+            added: 3,
+            duplicates: 1,
+            ..Default::default()
+        }),
         StreamChange::Remember(carousel_store::Message { producer: group, name: consumer, id }),
         StreamChange::Forget { ids },
         StreamChange::DropProducers,

@@ -55,7 +55,9 @@ fn rule(spec: &CommandSpec, argv: Argv<'_>) -> Rule {
         }
         C::BitOp => Write(String, "set"),
         C::Incr | C::Decr | C::IncrBy | C::DecrBy => Write(String, "incrby"),
-        C::IncrEx if argv.iter().skip(2).any(|arg| arg.eq_ignore_ascii_case(b"BYFLOAT")) => Rule::Count("incrbyfloat"),
+        C::IncrEx if argv.iter().skip(2).any(|arg| arg.eq_ignore_ascii_case(b"BYFLOAT")) => {
+            Rule::Count("incrbyfloat")
+        }
         C::IncrEx => Rule::Count("incrby"),
         C::SetBit | C::BitField => Write(String, "setbit"),
         C::PfAdd | C::PfMerge => Write(String, "pfadd"),

@@ -322,7 +322,8 @@ impl Visit<'_> {
             self.looks_left = self.looks_left.saturating_sub(1);
             step.found.looked_at += 1;
             let message_ms = entry.expiring_producers().and_then(Producers::earliest_ms).unwrap_or(u64::MAX);
-            let has_due_parts = message_ms <= step.now_ms || entry.expiring_hash().is_some_and(|hash| hash.has_due(step.now_ms));
+            let has_due_parts = message_ms <= step.now_ms
+                || entry.expiring_hash().is_some_and(|hash| hash.has_due(step.now_ms));
             let is_gone = is_due(&entry, step.now_ms);
             let horizon_ms = step.now_ms.saturating_add(REST_MS_MAX);
             let fields_ms =

@@ -65,7 +65,12 @@ pub(super) fn remove_due(
 }
 
 /// The entries of due messages as far as the budget goes, and their number.
-fn due_messages(producers: &Producers, key: &[u8], now_ms: u64, budget: &mut FieldBudget) -> (RowsBuf<StreamId>, usize) {
+fn due_messages(
+    producers: &Producers,
+    key: &[u8],
+    now_ms: u64,
+    budget: &mut FieldBudget,
+) -> (RowsBuf<StreamId>, usize) {
     let (mut due, mut count) = (RowsBuf::<StreamId>::default(), 0);
     for id in producers.due_ids(now_ms).take(budget.fields) {
         if due.len_bytes() >= budget.bytes {
@@ -75,7 +80,10 @@ fn due_messages(producers: &Producers, key: &[u8], now_ms: u64, budget: &mut Fie
         count += 1;
     }
     if count > 0 {
-        *budget = FieldBudget { fields: budget.fields - count, bytes: budget.bytes.saturating_sub(key.len() + due.len_bytes()) };
+        *budget = FieldBudget {
+            fields: budget.fields - count,
+            bytes: budget.bytes.saturating_sub(key.len() + due.len_bytes()),
+        };
     }
     (due, count)
 }

@@ -140,7 +140,8 @@ fn step(
             let Some((group, held)) = groups.at(at) else { return Some(behind) };
             let count = budget.max(group.len()) / (2 * ROW_COST) + 1;
             let mut released = held.released_from(id);
-            let rows: RowsBuf<Release> = released.by_ref().take(count).inspect(|_| *cost += 2 * ROW_COST).collect();
+            let rows: RowsBuf<Release> =
+                released.by_ref().take(count).inspect(|_| *cost += 2 * ROW_COST).collect();
             if let Some(releases) = rows.some() {
                 *cost += group.len();
                 write(StreamChange::Release { group, releases });

@@ -172,9 +172,15 @@ fn add_stream_change(change: StreamChange<'_>, mut add: impl FnMut(u8, &[u8], &[
             }
         }
         StreamChange::Idempotence(all) => {
-            add(b'I', b"", &numbers(&[all.window.duration_s, all.window.messages, all.added, all.duplicates]));
+            add(
+                b'I',
+                b"",
+                &numbers(&[all.window.duration_s, all.window.messages, all.added, all.duplicates]),
+            );
         }
-        StreamChange::Remember(message) => add(b'i', &names(message.producer, message.name), &message.id.to_bytes()),
+        StreamChange::Remember(message) => {
+            add(b'i', &names(message.producer, message.name), &message.id.to_bytes())
+        }
         StreamChange::Remove { .. }
         | StreamChange::Forget { .. }
         | StreamChange::DropProducers

@@ -54,6 +54,8 @@ pub struct Locks {
     claims: Vec<Claim>,
     /// The last number given to a transaction of this shard.
     last_number: u64,
+    /// See [`Self::grants`].
+    grants: u64,
     /// Log position of the latest transaction that the log does not yet mark as settled.
     unsettled: Option<LogPosition>,
 }
@@ -102,6 +104,7 @@ impl Locks {
             self.holders.set(index, Some(transaction));
         }
 
+        self.grants += 1;
         let held = self.held.entry(transaction).or_default();
         if config.is_member() {
             held.reigns.extend(indices.iter().map(|index| slots[*index].reign()));
@@ -112,6 +115,11 @@ impl Locks {
             held.indices.extend(indices)
         }
         held.is_all = is_all;
+    }
+
+    /// How often slots were given to a transaction.
+    pub fn grants(&self) -> u64 {
+        self.grants
     }
 
     /// Ends a transaction's lock. Returns the indices of its slots.

@@ -1,16 +1,15 @@
-//! What nobody needs any more, taken apart a little at a time.
+//! Incremental freeing of large values.
 //!
-//! Freeing millions of entries takes a good part of a second, which no turn of an event loop can spare: so a dropped
-//! table or list of more than a few entries only goes here, whatever it was dropped for (DEL of a big hash, FLUSHALL, an
-//! expiry, a slot that has moved away), and its thread [`sweep`]s once per turn. What waits here counts as freed.
+//! Freeing millions of entries would stall the event loop for most of a second. So a large table or collection that is
+//! dropped, as by `DEL`, `FLUSHALL`, an expiry or a move, is put in a queue of its thread. The thread calls [`sweep`] once
+//! per iteration. Queued memory already counts as free.
 //!
-//! A sweep frees a bounded number of *pieces* (an entry, a run of a list, a leaf of a sorted set), however many wait: a
-//! share of what waits would be a long step where much does. That alone would let memory grow without bound under
-//! whoever makes and drops more than a sweep frees. So while something waits, each piece that is made must be paid for
-//! by another one freed: a sweep frees up to [`PAYING`] times as many as long as more were made than freed since the
-//! first came here, and where that difference comes to [`LEAD_MAX`], it frees all that is above at once. So what is
-//! allocated exceeds what was allocated when something began to wait by that number of pieces at most, and whoever gets
-//! there, by making and dropping millions of pieces per turn, has turns of that length without it.
+//! A sweep frees a bounded number of *pieces*: entries, runs of a list, or leaves of a sorted set. A client could allocate
+//! and drop faster than that. So while the queue is not empty, pieces that are allocated and freed are counted:
+//!
+//! - If more were allocated than freed, a sweep frees up to [`CATCH_UP_FACTOR`] times its budget.
+//! - If the difference exceeds [`LEAD_MAX`], a sweep frees all of the excess. This bounds the memory. It makes a long
+//!   iteration only after one that has allocated as much.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -19,22 +18,22 @@ use super::list::List;
 use super::score_order::ScoreOrder;
 use super::table::Table;
 
-/// What has no more entries is freed at once.
+/// A value with at most this many entries is freed at once.
 const FEW_ENTRIES: usize = 16;
 
-/// Entries of such that may go between two sweeps: FLUSHALL drops a table for each of thousands of slots.
+/// The most entries that are freed at once between two sweeps. `FLUSHALL` drops thousands of small tables.
 const AT_ONCE_MAX: usize = 1024;
 
-/// How many times its budget a sweep frees while more was made than freed.
-const PAYING: usize = 4;
+/// How many times its budget a sweep may free while it lags behind allocation.
+const CATCH_UP_FACTOR: usize = 4;
 
-/// How many more pieces may have been made than freed since something waits.
+/// How many more pieces may be allocated than freed while the queue is not empty.
 const LEAD_MAX: usize = if cfg!(test) { 100_000 } else { 4_000_000 };
 
-/// Bytes of an entry that are as much work to free as another entry.
+/// Freeing this many bytes of an entry costs as much as freeing one more entry.
 const PIECE_BYTES: usize = 16 * 1024;
 
-/// Something that is freed in steps.
+/// A queued value.
 pub(super) enum Grave {
     /// A slot's keys, or the items of a big hash or set.
     Table(Table),
@@ -55,7 +54,7 @@ pub(super) trait Parts {
     fn pieces(&self) -> usize;
 }
 
-/// Parts of which each takes `cost` of a budget.
+/// Parts that each use `cost` of the budget.
 struct CostlyParts<T> {
     parts: VecDeque<T>,
     cost: usize,
@@ -75,7 +74,7 @@ impl<T> Parts for CostlyParts<T> {
 }
 
 impl Grave {
-    /// Frees pieces until `budget` is spent, at least one; returns how many. What is left of the budget stays in it.
+    /// Frees pieces until `budget` is spent, but at least one. Returns their number, and reduces `budget`.
     fn take_apart(&mut self, budget: &mut usize) -> usize {
         match self {
             Self::Table(table) => table.take_apart(budget),
@@ -96,16 +95,16 @@ impl Grave {
     }
 }
 
-/// What freeing an entry of so many bytes costs of a budget.
+/// The budget that freeing an entry of this size uses.
 #[inline]
 pub(super) fn cost_of(bytes: usize) -> usize {
     1 + bytes / PIECE_BYTES
 }
 
 thread_local! {
-    /// Pieces that wait.
+    /// Pieces in the queue.
     static WAITING: Cell<usize> = const { Cell::new(0) };
-    /// Pieces that were made, and those that were freed here, since something waits.
+    /// Pieces that were allocated, and pieces that sweeps have freed, since the queue was last empty.
     static MADE: Cell<usize> = const { Cell::new(0) };
     static FREED: Cell<usize> = const { Cell::new(0) };
     /// Entries that were freed at once since the last sweep.
@@ -113,7 +112,7 @@ thread_local! {
     static GRAVES: RefCell<VecDeque<Grave>> = const { RefCell::new(VecDeque::new()) };
 }
 
-/// Takes what is being dropped and has `len` items, if they are worth it; leaves something small in its place.
+/// Queues a value of `len` items that is being dropped, unless it is small. Leaves an empty value in its place.
 #[inline]
 pub(super) fn bury<T: Default>(dropped: &mut T, len: usize, grave: fn(T) -> Grave) {
     if len > FEW_ENTRIES || len > 0 && !goes_at_once(len) {
@@ -121,7 +120,7 @@ pub(super) fn bury<T: Default>(dropped: &mut T, len: usize, grave: fn(T) -> Grav
     }
 }
 
-/// As [`bury`] for parts of which each is as much work to free as `cost` entries.
+/// As [`bury`], for parts that each cost as much to free as `cost` entries.
 pub(super) fn bury_parts<T: 'static>(parts: VecDeque<T>, cost: usize) {
     let len = parts.len() * cost;
     if len > FEW_ENTRIES || len > 0 && !goes_at_once(len) {
@@ -129,7 +128,7 @@ pub(super) fn bury_parts<T: 'static>(parts: VecDeque<T>, cost: usize) {
     }
 }
 
-/// Whether so few entries may be freed now.
+/// Whether these entries may be freed at once. If so, they are counted.
 fn goes_at_once(len: usize) -> bool {
     let gone = AT_ONCE.get() + len;
     let goes = gone <= AT_ONCE_MAX;
@@ -143,7 +142,7 @@ fn goes_at_once(len: usize) -> bool {
 fn bury_whole(grave: Grave) {
     let pieces = grave.pieces();
     let mut grave = Some(grave);
-    // Borrowed only while nothing is dropped, see `sweep`.
+    // The queue is never borrowed while a value is dropped: see `sweep`.
     let _ = GRAVES.try_with(|graves| {
         graves.borrow_mut().push_back(grave.take().expect("called once"));
         if WAITING.get() == 0 {
@@ -152,19 +151,19 @@ fn bury_whole(grave: Grave) {
         }
         WAITING.set(WAITING.get() + pieces);
     });
-    // Where the thread is ending already, it goes now.
+    // A thread that is exiting has no queue.
     if let Some(mut grave) = grave {
         let mut budget = usize::MAX;
         grave.take_apart(&mut budget);
     }
 }
 
-/// So many tables are about to be dropped one after the other.
+/// Reserves room in the queue for this many tables.
 pub fn expect_dropped(count: usize) {
     let _ = GRAVES.try_with(|graves| graves.borrow_mut().reserve(count));
 }
 
-/// A piece is made.
+/// Counts a piece that is allocated.
 #[inline]
 pub(super) fn count_made() {
     MADE.set(MADE.get().wrapping_add(1));
@@ -175,16 +174,16 @@ pub fn waiting() -> usize {
     WAITING.get()
 }
 
-/// Frees about `budget` pieces of what this thread has dropped, or more where as many were made; see the head of the
-/// file. Returns whether there is more.
+/// Frees about `budget` pieces from this thread's queue, or more to catch up with allocation. Returns whether any are
+/// left.
 pub fn sweep(budget: usize) -> bool {
     AT_ONCE.set(0);
     let lead = MADE.get().saturating_sub(FREED.get());
-    let paid = budget.saturating_add(lead).min(budget.saturating_mul(PAYING));
-    let mut left = paid.max(lead.saturating_sub(LEAD_MAX));
+    let raised = budget.saturating_add(lead).min(budget.saturating_mul(CATCH_UP_FACTOR));
+    let mut left = raised.max(lead.saturating_sub(LEAD_MAX));
     while left > 0 {
         let Some(mut grave) = GRAVES.with_borrow_mut(VecDeque::pop_front) else { return false };
-        // Entries may own tables, which come here too: so the graves are not borrowed meanwhile.
+        // Freeing an entry may queue its own table, so the queue must not be borrowed.
         let gone = grave.take_apart(&mut left);
         FREED.set(FREED.get() + gone);
         WAITING.set(WAITING.get() - gone);
@@ -289,7 +288,7 @@ mod tests {
         drop(tables);
         assert_eq!(waiting(), 4 * 5000 - AT_ONCE_MAX);
         assert!(sweep(100));
-        assert!(waiting() >= 4 * 5000 - AT_ONCE_MAX - 100 * PAYING);
+        assert!(waiting() >= 4 * 5000 - AT_ONCE_MAX - 100 * CATCH_UP_FACTOR);
         while sweep(usize::MAX) {}
         drop(small());
         assert_eq!(waiting(), 0, "one alone goes at once");
@@ -311,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn who_makes_and_drops_all_the_time_pays_for_it() {
+    fn the_queue_stays_bounded_under_constant_allocation() {
         const MADE_PER_TURN: usize = 5_000;
         while sweep(usize::MAX) {}
         drop(big_ones(20_000));

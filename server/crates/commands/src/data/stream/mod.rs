@@ -20,8 +20,8 @@ use carousel_protocol::resp::number::Decimal;
 use carousel_protocol::resp::{Argv, ReplyWriter, Version};
 use carousel_store::{Group, Stream, StreamEntry};
 
-pub(super) use read_request::{ReadRequest, Start};
 pub use producers::names_producer;
+pub(super) use read_request::{ReadRequest, Start};
 pub use split::SplitRead;
 
 use super::exec::{Exec, Outcome, view};

@@ -39,7 +39,11 @@ pub(super) struct Sender<'a> {
 
 impl<'a> Sender<'a> {
     /// Takes the option at `next` into `sender`; returns whether it is one.
-    pub(super) fn take(sender: &mut Option<Self>, argv: Argv<'a>, next: &mut usize) -> Result<bool, CommandError> {
+    pub(super) fn take(
+        sender: &mut Option<Self>,
+        argv: Argv<'a>,
+        next: &mut usize,
+    ) -> Result<bool, CommandError> {
         let (len, no_producer) = match argv.get(*next) {
             word if is(word, "IDMP") => (3, "syntax error, IDMP requires a non-empty producer ID"),
             word if is(word, "IDMPAUTO") => (2, "syntax error, IDMPAUTO requires a non-empty producer ID"),
@@ -53,7 +57,9 @@ impl<'a> Sender<'a> {
         Err(CommandError::Argument(match sender.replace(taken) {
             Some(_) => "syntax error, IDMP/IDMPAUTO specified multiple times",
             None if taken.producer.is_empty() => no_producer,
-            None if taken.name.is_some_and(<[u8]>::is_empty) => "syntax error, IDMP requires a non-empty idempotent ID",
+            None if taken.name.is_some_and(<[u8]>::is_empty) => {
+                "syntax error, IDMP requires a non-empty idempotent ID"
+            }
             None => return Ok(true),
         }))
     }
@@ -86,8 +92,14 @@ pub(super) struct Sent<'a> {
 impl Sent<'_> {
     /// If the stream remembers the message, counts the repetition and returns the entry. The count is a write, so the reply
     /// waits until the entry is as safe as a new one.
-    pub(super) fn recognise(&self, exec: &mut Exec<'_>, (at, key): (KeyAt, &[u8])) -> Result<Option<StreamId>, CommandError> {
-        let Some(producers) = stream_again(exec, at, key).and_then(Stream::producers) else { return Ok(None) };
+    pub(super) fn recognise(
+        &self,
+        exec: &mut Exec<'_>,
+        (at, key): (KeyAt, &[u8]),
+    ) -> Result<Option<StreamId>, CommandError> {
+        let Some(producers) = stream_again(exec, at, key).and_then(Stream::producers) else {
+            return Ok(None);
+        };
         let before = producers.idempotence;
         let entry = producers.by_name().get(self.producer).and_then(|held| held.entry_of(&self.name));
         let entry = entry.filter(|id| before.window.due_ms(*id) > exec.now.unix_ms);
@@ -134,7 +146,8 @@ fn idempotence_of(producers: Option<&Producers>, default: Window) -> Idempotence
 pub(super) fn xcfgset(exec: &mut Exec<'_>, argv: Argv<'_>) -> StreamOutcome {
     exec.tables.write_rules.admit_queue_commands()?;
     let ((at, key), default) = (exec.first_key(argv), exec.tables.write_rules.window);
-    let before = idempotence_of(find_stream!(exec, at, key)?.ok_or(CommandError::NoSuchKey)?.producers(), default);
+    let before =
+        idempotence_of(find_stream!(exec, at, key)?.ok_or(CommandError::NoSuchKey)?.producers(), default);
     let (mut duration_s, mut messages) = (None, None);
     for next in (2..argv.len()).step_by(2) {
         let value = argv.iter().nth(next + 1).ok_or(CommandError::Syntax)?;
@@ -142,7 +155,9 @@ pub(super) fn xcfgset(exec: &mut Exec<'_>, argv: Argv<'_>) -> StreamOutcome {
             word if is(word, "IDMP-DURATION") => {
                 take_setting(&mut duration_s, value, "IDMP-DURATION", Window::DURATIONS_S, "seconds")?;
             }
-            word if is(word, "IDMP-MAXSIZE") => take_setting(&mut messages, value, "IDMP-MAXSIZE", Window::MESSAGES, "entries")?,
+            word if is(word, "IDMP-MAXSIZE") => {
+                take_setting(&mut messages, value, "IDMP-MAXSIZE", Window::MESSAGES, "entries")?
+            }
             _ => return Err(CommandError::Syntax.into()),
         }
     }

@@ -131,7 +131,9 @@ fn read_as_group(
         let mut idle = BinaryHeap::new();
         if let Some(until_ms) = request.claim_ms.and_then(|ms| now_ms.checked_sub(ms)) {
             let pending = held.pending_from(StreamId::ZERO).filter(|(one, _)| one.at_ms <= until_ms);
-            idle.extend(pending.map(|(one, _)| Reverse((one.at_ms, held.turn_of(one.id), one.id, one.count))));
+            idle.extend(
+                pending.map(|(one, _)| Reverse((one.at_ms, held.turn_of(one.id), one.id, one.count))),
+            );
         }
         let claimed = std::iter::from_fn(|| idle.pop()).filter_map(|Reverse((at_ms, _, id, count))| {
             Some((entries.get(id)?, Some((now_ms - at_ms, count))))

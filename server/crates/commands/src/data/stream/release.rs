@@ -49,7 +49,8 @@ impl Request {
                 ids = Some(first..next);
             } else if is(word, "RETRYCOUNT") && has_value {
                 let count = u64::try_from(integer(argv.get(next))?);
-                deliveries = Deliveries::Set(count.map_err(|_| refuse("Invalid RETRYCOUNT value, must be >= 0"))?);
+                deliveries =
+                    Deliveries::Set(count.map_err(|_| refuse("Invalid RETRYCOUNT value, must be >= 0"))?);
                 next += 1;
             } else if is(word, "FORCE") {
                 is_forced = true;
@@ -58,7 +59,11 @@ impl Request {
             }
         }
         let ids = ids.ok_or_else(|| refuse("syntax error, expected IDS keyword"))?;
-        Ok(Self { deliveries, ids: ids.map(|at| parse_id(argv.get(at))).collect::<Result<_, _>>()?, is_forced })
+        Ok(Self {
+            deliveries,
+            ids: ids.map(|at| parse_id(argv.get(at))).collect::<Result<_, _>>()?,
+            is_forced,
+        })
     }
 }
 
@@ -82,7 +87,12 @@ pub(super) fn xnack(exec: &mut Exec<'_>, argv: Argv<'_>) -> StreamOutcome {
         released.insert(id, Release { id, turn: held.last_turn().saturating_add(found), count });
     }
     let released: RowsBuf<Release> = released.into_values().collect();
-    change_all(exec, (at, key), released.some().map(|releases| StreamChange::Release { group, releases }), &mut 0)?;
+    change_all(
+        exec,
+        (at, key),
+        released.some().map(|releases| StreamChange::Release { group, releases }),
+        &mut 0,
+    )?;
     exec.reply.integer(found as i64);
     Ok(())
 }

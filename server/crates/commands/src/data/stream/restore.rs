@@ -70,14 +70,19 @@ impl StreamEffects {
         };
         if let Some(change) = change {
             Effect::Stream { key, change }.encode(out);
-        } else if self.entries.len_bytes() + self.deliveries.len_bytes() + self.releases.len_bytes() >= piece_bytes {
+        } else if self.entries.len_bytes() + self.deliveries.len_bytes() + self.releases.len_bytes()
+            >= piece_bytes
+        {
             self.flush(key, out);
         }
     }
 
     /// Bytes that are not in an effect yet.
     pub(in crate::data) fn len_bytes(&self) -> usize {
-        self.items.len_bytes() + self.entries.len_bytes() + self.deliveries.len_bytes() + self.releases.len_bytes()
+        self.items.len_bytes()
+            + self.entries.len_bytes()
+            + self.deliveries.len_bytes()
+            + self.releases.len_bytes()
     }
 
     /// Appends the effects of what was collected.

@@ -120,7 +120,12 @@ pub(super) struct Trim {
 
 impl Trim {
     /// Trims the stream of a key that the command has looked up; returns how many entries are gone.
-    pub(super) fn run(&self, exec: &mut Exec<'_>, (at, key): (KeyAt, &[u8]), reserved: &mut usize) -> Result<usize, CommandError> {
+    pub(super) fn run(
+        &self,
+        exec: &mut Exec<'_>,
+        (at, key): (KeyAt, &[u8]),
+        reserved: &mut usize,
+    ) -> Result<usize, CommandError> {
         let Some(stream) = stream_again(exec, at, key) else { return Ok(0) };
         if self.policy == Policy::Acked && !stream.groups().is_empty() {
             let before = stream.entries().len();

@@ -25,6 +25,7 @@ mod set;
 mod sort;
 mod sorted_set;
 mod stream;
+mod stream_delivery;
 mod string;
 
 use std::cell::Cell;

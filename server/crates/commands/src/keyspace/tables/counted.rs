@@ -56,8 +56,13 @@ impl Tables {
     }
 
     /// The keys of a database in all slots, except for those that are lent. `None` unless all slots are counted.
-    pub(crate) fn keys_in(&self, database: Database) -> Option<usize> {
+    pub fn keys_in(&self, database: Database) -> Option<usize> {
         self.key_counts.of_all_slots(database)
+    }
+
+    /// Grows whenever a key is made or removed, also by a new name.
+    pub fn count_changes(&self) -> u64 {
+        self.count_changes
     }
 
     /// The number of the first slot, from this number on, that has a key in any database.

@@ -73,6 +73,8 @@ pub struct Tables {
     emptied: SlotSet,
     key_counts: KeyCounts,
     used_slots: UsedSlots,
+    /// See [`Self::count_changes`].
+    count_changes: u64,
     /// Bytes of all tables' keys, and of the tables' own memory.
     table_bytes: usize,
     /// The tables that commands have borrowed.
@@ -126,6 +128,7 @@ impl Tables {
             emptied: SlotSet::new(slots.len()),
             key_counts: KeyCounts::new(slots.len()),
             used_slots: UsedSlots::new(slots.len()),
+            count_changes: 0,
             table_bytes: 0,
             lent: Lent::default(),
             access: Access::new(hasher.hash(b"access")),
@@ -322,6 +325,7 @@ impl Tables {
     #[inline]
     fn count_change(&mut self, slot: SlotId, database: Database, before: Count, after: Count) {
         if before != after {
+            self.count_changes += 1;
             self.key_counts.record(self.slots.index_of(slot), database, before, after);
             self.used_slots.record(self.slots.index_of(slot), before, after);
         }

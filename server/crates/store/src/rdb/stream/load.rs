@@ -9,7 +9,9 @@ use super::super::listpack::Listpack;
 use super::super::load::LoadError;
 use super::super::read::Reader;
 use super::{DELETED, SAME_NAMES, UNKNOWN};
-use crate::structures::stream::{ConsumerTimes, Delivery, GroupCursor, Idempotence, Message, Release, StreamHeader, StreamId, Window};
+use crate::structures::stream::{
+    ConsumerTimes, Delivery, GroupCursor, Idempotence, Message, Release, StreamHeader, StreamId, Window,
+};
 
 /// Unless it is configured otherwise, Redis puts a second entry only into a node that stays below this size.
 const USUAL_NODE_BYTES: usize = 4096;

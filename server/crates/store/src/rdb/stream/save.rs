@@ -141,7 +141,8 @@ fn put_next(stream: &Stream, next: Next, kind: u8, out: &mut Vec<u8>) -> Option<
         }
         Next::Producer(from) => {
             let producers = stream.producers();
-            let Some((number, name, producer)) = producers.and_then(|all| all.by_name().next_from(from)) else {
+            let Some((number, name, producer)) = producers.and_then(|all| all.by_name().next_from(from))
+            else {
                 let idempotence = producers.map(|all| all.idempotence).unwrap_or_default();
                 put_len(out, idempotence.added);
                 put_len(out, idempotence.duplicates);

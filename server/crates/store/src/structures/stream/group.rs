@@ -105,8 +105,10 @@ impl Group {
 
     /// The released entries from an id on.
     pub fn released_from(&self, id: StreamId) -> impl Iterator<Item = Release> {
-        self.released.iter_from(self.seek_released(id)).map(|&(id, turn)| {
-            Release { id, turn, count: self.pending(id).expect("a released entry is pending").count }
+        self.released.iter_from(self.seek_released(id)).map(|&(id, turn)| Release {
+            id,
+            turn,
+            count: self.pending(id).expect("a released entry is pending").count,
         })
     }
 

@@ -89,7 +89,8 @@ fn a_pending_entry_belongs_to_one_consumer() {
     assert_eq!(counts, [(&b"a"[..], 199), (b"b", 200)]);
     group.remove_consumer(b"a");
     group.set_pending(b"c", [delivery(7)].into_iter());
-    let owners: Vec<_> = group.pending_from(StreamId::ZERO).map(|(held, name)| (held.id.ms, name.unwrap())).collect();
+    let owners: Vec<_> =
+        group.pending_from(StreamId::ZERO).map(|(held, name)| (held.id.ms, name.unwrap())).collect();
     assert_eq!((owners.len(), &owners[..2]), (201, &[(7, &b"c"[..]), (201, b"b")][..]));
 }
 

@@ -11,7 +11,7 @@ const PACKED: &[u8] = b"\x01\x02\0\x01a\xc5";
 /// `one` and nothing.
 const TWO: Items<'static> = Items(b"\x03one\0");
 
-fn stream_changes() -> [StreamChange<'static>; 11] {
+fn stream_changes() -> [StreamChange<'static>; 16] {
     let (group, consumer, id) = (&b"group"[..], &b""[..], StreamId { ms: u64::MAX, seq: 300 });
     let ids = Rows::checked(b"\x01\x02\x80\x01\0").unwrap();
     [

@@ -41,7 +41,7 @@ impl Server {
 
 fn rules(scope: Scope, order: Order, tracking: Tracking) -> MemoryRules {
     let eviction = EvictionRules { scope, order, samples: 5 };
-    MemoryRules { limit_bytes: Some(LIMIT), eviction, tracking, packing: Packing::default() }
+    MemoryRules { limit_bytes: Some(LIMIT), eviction, tracking, ..MemoryRules::default() }
 }
 
 const LFU: Tracking = Tracking::Frequency { log_factor: 10, decay_minutes: 1 };

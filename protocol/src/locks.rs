@@ -15,7 +15,7 @@ pub struct LockPage {
     pub locks: Vec<ListedLock>,
     /// Asks for the next page. `None` on the last one.
     pub cursor: Option<String>,
-    /// The nodes that did not answer. The page lacks the locks of which they are the primary.
+    /// The primaries that did not answer, or do not serve all their slots yet. The page lacks the locks of which they are the primary.
     pub missing: Vec<String>,
 }
 

@@ -2,6 +2,7 @@
 
 import re
 import shutil
+import socket
 import socketserver
 import threading
 from contextlib import contextmanager
@@ -34,10 +35,20 @@ def garbage_port():
 
 
 def test_the_junit_tests_pass(lone, redis_server, tmp_path):
-    with lossy_relay(lone) as relay, garbage_port() as garbage, tls_node(tmp_path) as (secure, ca):
+    with (
+        lossy_relay(lone) as relay,
+        garbage_port() as garbage,
+        socket.create_server((harness.HOST, harness.free_port())) as silent,
+        tls_node(tmp_path) as (secure, ca),
+    ):
         ports = {"node": lone.port, "lossy": relay.port, "redis": redis_server.port, "unused": harness.free_port()}
         properties = [f"-D{name}={value}" for name, value in ports.items()]
-        properties += [f"-Dgarbage={garbage}", f"-Dtls={secure.tls_port}", f"-Dca={ca}"]
+        properties += [
+            f"-Dgarbage={garbage}",
+            f"-Dtls={secure.tls_port}",
+            f"-Dca={ca}",
+            f"-Dsilent={silent.getsockname()[1]}",
+        ]
         path = ":".join([str(JAVA_CLASSES), *(f"/usr/share/java/{jar}.jar" for jar in JUNIT)])
         launcher = ["org.junit.platform.console.ConsoleLauncher", "--select-package", "carousel.coordination"]
         report = run_in(tmp_path, *JAVA, "-cp", path, *properties, *launcher, "--fail-if-no-tests")

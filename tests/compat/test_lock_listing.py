@@ -61,6 +61,28 @@ def test_pages_list_each_lock_once_and_metrics_count_it_once(mode):
         assert partial.returncode == 3 and f"{third.address} did not answer" in partial.stdout
 
 
+def test_a_listing_after_a_restart_is_whole_or_says_that_it_is_not():
+    with harness.Cluster(proxy=True, lease_ms=harness.SHORT_LEASE_MS).create(3) as cluster:
+        with Client(cluster.nodes[0].proxy_port) as client:
+            for number in range(COUNT):
+                hold(client, f"job:{number}")
+        for node in cluster.nodes:
+            node.stop()
+        for node in cluster.nodes:
+            node.start()
+
+        def whole_listing():
+            return (done := harness.try_admin(cluster.nodes[0], "locks")).returncode == 0 and done.stdout
+
+        assert f"{COUNT} locks" in harness.eventually("the listing is whole", whole_listing)
+
+
+def test_revoke_takes_a_name_as_it_is_listed(lone):
+    with Client(lone.port, 5) as client:
+        hold(client, b"a\\b\xff")
+    assert "revoked session" in harness.admin(lone, "locks", "revoke", r"a\\b\xff", "-n", 5)
+
+
 def test_a_user_sees_only_the_locks_whose_keys_it_may_read(lone):
     with Client(lone.port) as main, Client(lone.port, 1) as other:
         for client, name in ((main, "shop:a"), (main, "bank:a"), (other, "shop:b")):

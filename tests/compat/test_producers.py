@@ -132,3 +132,18 @@ def test_a_stored_directory_and_a_stored_backup_open(tmp_path):
     admin(target, "restore", stored / "backup")
     for one in (node.start(), target):
         assert_kept(one.port, ["9999999999999-1", "9999999999999-2"])
+
+
+def test_a_release_wakes_a_worker_that_waits_to_claim(tmp_path):
+    node = moments.lone(tmp_path)
+    fill(node.port)
+    ask(node.port, "XAUTOCLAIM", "jobs", "workers", "first", 0, 0)
+    ask(node.port, "XREADGROUP", "GROUP", "workers", "first", "STREAMS", "jobs", ">")
+    with Client(node.port) as worker:
+        worker.send(["XREADGROUP", "GROUP", "workers", "second", "BLOCK", 0, "CLAIM", 60_000, "STREAMS", "jobs", ">"])
+        eventually("it waits", lambda: info(node, "clients")["blocked_clients"] == "1")
+        # The worker is served before the next command, and not by its periodic check.
+        with Client(node.port) as client:
+            release = ["XNACK", "jobs", "workers", "FAIL", "IDS", 1, 1]
+            assert client.pipeline(release, ["XPENDING", "jobs", "workers", 1, 1, 1])[1][0][1] == "second"
+        assert worker.reply()[0][1][0][0] == "1-0"

@@ -391,3 +391,13 @@ def test_a_successor_with_the_same_id_replaces_an_instance(coordinator, client):
             successor.enter_context(coordinator.register("api", "b", "successor"))
         assert coordinator.instances("api") == [Instance("b", "successor")]
     assert coordinator.instances("api") == []
+
+
+def test_uses_that_would_protect_or_name_nothing_are_refused(coordinator):
+    async def later():
+        pass
+
+    with pytest.raises(TypeError, match="runs after the call"):
+        coordinator.lock("job")(later)
+    with pytest.raises(ValueError, match="id of an instance"), coordinator.register("api", None, "address"):
+        pass

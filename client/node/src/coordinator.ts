@@ -191,6 +191,7 @@ export class Coordinator implements AsyncDisposable {
 
     /** Lists an instance of a service until the registration is closed. It replaces an instance with the same id. */
     async register(service: string, id: string, value: Argument): Promise<Registration> {
+        if (typeof id !== "string" || !id) throw new TypeError("the id of an instance must be a string that is not empty");
         const key = `${prefixOf(service)}${id}`;
         if (this.#closing) throw new ClosedError("the coordinator is closed");
         const membership = new Membership(key, () => new Session(key, this.#config, () => {}));

@@ -98,7 +98,7 @@ async fn list(target: &Target, format: Format) -> Result<Verdict> {
     }
     let locks: Vec<_> = found.into_values().collect();
     format.text(describe(&locks));
-    let note = |node| format!("{node} did not answer, so the locks of which it is the primary are missing");
+    let note = |node| format!("{node} did not answer for all its slots, so locks may be missing");
     format.notes(&missing.iter().map(note).collect::<Vec<_>>());
     format.json(&json!({ "locks": locks, "missing": missing }))?;
     Ok(if missing.is_empty() { Verdict::Good } else { Verdict::Bad })
@@ -153,18 +153,28 @@ fn seconds(ms: i64) -> String {
 
 async fn revoke(target: &Target, args: &RevokeArgs, format: Format) -> Result<Verdict> {
     let client = target.cluster_client(args.database).await?;
-    let name = key_text(args.key.as_bytes());
-    let sessions = holding_sessions(&client, &args.key).await?;
+    let mut key = args.key.as_bytes().to_vec();
+    let mut sessions = holding_sessions(&client, &key).await?;
+    if sessions.is_empty()
+        && let Some(shown) = unescaped(&args.key)
+    {
+        key = shown;
+        sessions = holding_sessions(&client, &key).await?;
+    }
+    let name = key_text(&key);
     let session = match (&args.session, sessions.first()) {
         (_, None) => {
-            bail!("{name} is not a held lock in database {}; `cluster-admin locks` lists them", args.database)
+            bail!(
+                "{name} is not a held lock in database {}; `cluster-admin locks` lists them, and -n selects a database",
+                args.database
+            )
         }
         (Some(session), _) if sessions.contains(session) => session,
         (Some(session), _) => bail!("session {session} does not hold {name}, so nothing was revoked"),
         (None, Some(session)) if sessions.len() == 1 => session,
         (None, Some(_)) => bail!("{} sessions hold {name}; choose one with --session", sessions.len()),
     };
-    let request: [&[u8]; 4] = [b"CO.CLOSE", args.key.as_bytes(), session.as_bytes(), b"AFTERTTL"];
+    let request: [&[u8]; 4] = [b"CO.CLOSE", &key, session.as_bytes(), b"AFTERTTL"];
     let reply = client.command(&request).await.with_context(|| format!("cannot revoke {name}"))?;
     let ttl_ms = reply.as_integer().context("the reply to CO.CLOSE is not a number")?;
     format.progress(&match ttl_ms {
@@ -172,7 +182,7 @@ async fn revoke(target: &Target, args: &RevokeArgs, format: Format) -> Result<Ve
         _ => format!("revoked session {session}; it gives up {name} within its ttl of {}", seconds(ttl_ms)),
     });
     if args.wait {
-        while holding_sessions(&client, &args.key).await?.contains(session) {
+        while holding_sessions(&client, &key).await?.contains(session) {
             tokio::time::sleep(POLL_PAUSE).await;
         }
         format.text(format!("session {session} no longer holds {name}"));
@@ -181,7 +191,22 @@ async fn revoke(target: &Target, args: &RevokeArgs, format: Format) -> Result<Ve
     Ok(Verdict::Good)
 }
 
-async fn holding_sessions(client: &ClusterClient, key: &str) -> Result<BTreeSet<String>> {
+/// The name that [`key_text`] shows as `text`, if there is one.
+fn unescaped(text: &str) -> Option<Vec<u8>> {
+    let (mut key, mut rest) = (Vec::new(), text);
+    while let Some((plain, escape)) = rest.split_once('\\') {
+        let (byte, behind) = match escape.strip_prefix('x') {
+            Some(hex) => (u8::from_str_radix(hex.get(..2)?, 16).ok()?, &hex[2..]),
+            None => (b'\\', escape.strip_prefix('\\')?),
+        };
+        key.extend(plain.bytes().chain([byte]));
+        rest = behind;
+    }
+    key.extend(rest.bytes());
+    Some(key)
+}
+
+async fn holding_sessions(client: &ClusterClient, key: &[u8]) -> Result<BTreeSet<String>> {
     let mut read = client.co_get(key).await.context("cannot read the lock")?;
     Ok(match read.entries.pop().map(|entry| entry.value) {
         Some(Value::Lock(holders)) => holders.iter().map(|holder| holder.session.to_string()).collect(),

@@ -186,7 +186,8 @@ mod tests {
             ("mset", "key value [key value ...]"),
             (
                 "xadd",
-                "key [NOMKSTREAM] [KEEPREF | DELREF | ACKED] [<MAXLEN | MINID> [= | ~] threshold [LIMIT count]] <* | id> \
+                "key [NOMKSTREAM] [KEEPREF | DELREF | ACKED] [IDMPAUTO pid | IDMP pid iid] \
+                 [<MAXLEN | MINID> [= | ~] threshold [LIMIT count]] <* | id> \
                  field value [field value ...]",
             ),
             ("del", "key [key ...]"),

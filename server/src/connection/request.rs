@@ -192,11 +192,7 @@ impl Connection {
             Plan::Session | Plan::Transaction if let Some(behind) = self.behind_relayed(spec, argv) => {
                 Ok(behind)
             }
-            Plan::Data(Target::All) | Plan::EachShard(Target::All)
-                if let Some(begun) = self.read_all_at_once(now, spec, argv) =>
-            {
-                Ok(begun)
-            }
+            Plan::Data(Target::All) if let Some(begun) = self.read_all_at_once(now, spec, argv) => Ok(begun),
             Plan::Data(Target::One(..) | Target::All) if spec.place == Place::AllShards => {
                 self.run_on_all(now, spec, argv)
             }
@@ -353,7 +349,7 @@ impl Connection {
         result.map(|()| self.replied(waits, may_write(spec), start))
     }
 
-    /// Spares a read of all shards the locks of all slots, or the way through their threads.
+    /// Spares a read of all shards the locks of all slots.
     fn read_all_at_once(&mut self, now: Now, spec: &'static CommandSpec, argv: Argv<'_>) -> Option<Begun> {
         let is_spread = self.view.shard_count > 1 && self.session.only_shard.is_none();
         let is_simple = matches!(spec.id, CommandId::DbSize | CommandId::Keys | CommandId::RandomKey);

@@ -20,7 +20,7 @@ use crate::transaction::footprint::Footprint;
 use crate::transaction::local::Transaction;
 use crate::worker::{LogSpace, ShardHandle, Waits, waits_on};
 
-/// On a shard with more keys, `KEYS` takes longer than locking all slots does.
+/// On a shard with more keys of the database, `KEYS` takes longer than locking all slots does.
 const LISTED_AT_ONCE_MAX: usize = 4096;
 
 /// Executes `DBSIZE`, `KEYS` or `RANDOMKEY` on this thread, one shard after the other. `None` if the caller must take the slower
@@ -38,7 +38,9 @@ pub(crate) fn try_at_once(
     for id in handle.shards() {
         let mut shard = handle.try_enter(id)?;
         let (core, log) = shard.core_and_log();
-        if command.spec.id == CommandId::Keys && core.tables.keys_total() > LISTED_AT_ONCE_MAX {
+        if command.spec.id == CommandId::Keys
+            && core.tables.keys_in(command.database).is_none_or(|keys| keys > LISTED_AT_ONCE_MAX)
+        {
             return None;
         }
         let mut out = Vec::new();
@@ -49,7 +51,9 @@ pub(crate) fn try_at_once(
     }
     states.pop();
     let is_unchanged = |(id, state)| handle.try_enter(id).is_some_and(|shard| state_of(&shard.core) == state);
-    let is_valid = command.spec.merge == Merge::Any || handle.shards().zip(states).all(is_unchanged);
+    // A random key was there at some moment, but the reply that there is none is about all shards.
+    let has_drawn = parts.iter().any(|part| part.weight.0 > 0);
+    let is_valid = has_drawn || handle.shards().zip(states).all(is_unchanged);
     is_valid.then(|| (merge(command.spec, version, parts), waits))
 }
 

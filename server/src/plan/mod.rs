@@ -10,7 +10,7 @@ use carousel_commands::{
     batch_keys, cluster_scan_has_slot, home_of, looks_up_keys, may_block, parse_scan_cursor,
     scan_cursor_shard, slots_of_keys, spans_slots,
 };
-use carousel_protocol::command_table::{CommandId, CommandSpec, Flags, Group, KeyOption, Merge, Place};
+use carousel_protocol::command_table::{CommandId, CommandSpec, Flags, Group, KeyOption, Place};
 use carousel_protocol::resp::Argv;
 use carousel_protocol::resp::number::parse_i64;
 use carousel_protocol::{Database, ShardId, SlotId, key_slot};
@@ -276,7 +276,7 @@ fn route_other(
         }
         Place::AllShards => {
             // Where commands can span shards, a read must not see half of one.
-            let is_atomic = is_write(spec) || view.may_cross_slots && spec.merge != Merge::Any;
+            let is_atomic = is_write(spec) || view.may_cross_slots;
             if is_spread && !is_atomic { Plan::EachShard(Target::All) } else { Plan::Data(Target::All) }
         }
         Place::Key if spec.id == CommandId::CoExec && spans_slots(argv) => {

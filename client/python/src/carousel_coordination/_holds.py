@@ -14,6 +14,7 @@ import weakref
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager
 from functools import partial, wraps
+from inspect import isasyncgenfunction, iscoroutinefunction, isgeneratorfunction
 from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar
 
 from ._background import Call, background, finish, run
@@ -182,6 +183,9 @@ class Block(AbstractContextManager[Shown], Generic[Held, Shown]):
         __exit__ = ExitMethod()
 
     def __call__(self, function: Callable[Parameters, Result]) -> Callable[Parameters, Result]:
+        if any(is_kind(function) for is_kind in (iscoroutinefunction, isgeneratorfunction, isasyncgenfunction)):
+            raise TypeError("the body of a coroutine or generator runs after the call; use a block inside it")
+
         @wraps(function)
         def holding(*arguments: Parameters.args, **options: Parameters.kwargs) -> Result:
             with Block(self._prepare, self._show):

@@ -258,6 +258,8 @@ class Coordinator:
         return (entry.value, entry.version) if entry else (None, 0)
 
     async def _register(self, service: str, instance_id: str, value: Argument) -> Registration:
+        if not isinstance(instance_id, str) or not instance_id:
+            raise ValueError(f"the id of an instance must be a string that is not empty, not {instance_id!r}")
         key = f"{prefix_of(service)}{instance_id}"
         registration = Registration(key, value, Scope(self._requests, key), lambda: self._new_session(key))
         self._registrations.add(registration)

@@ -217,9 +217,9 @@ pub enum Awaited {
     Value(Type),
     /// A stream with an entry after that id.
     EntryAfter(StreamId),
-    /// An entry that the group of that name has not read. The loss of the key or the group also ends the wait: the
-    /// command then fails.
-    Group(Box<[u8]>),
+    /// An entry that the group of that name has not read. With the idle time of `CLAIM`, also a released entry. The loss of
+    /// the key or the group ends the wait too: the command then fails.
+    Group(Box<[u8]>, Option<u64>),
 }
 
 impl Awaited {
@@ -227,7 +227,9 @@ impl Awaited {
     pub fn of(spec: &'static CommandSpec, argv: Argv<'_>) -> Vec<Self> {
         let request = is_stream_read(spec).then(|| ReadRequest::parse(spec, argv).ok()).flatten();
         let of_key = |index| match request.as_ref().map(|request| (request.reader, request.start(index))) {
-            Some((Some((group, _)), _)) => Self::Group(group.into()),
+            Some((Some((group, _)), _)) => {
+                Self::Group(group.into(), request.as_ref().and_then(|read| read.claim_ms))
+            }
             Some((None, Ok(Start::After(id)))) => Self::EntryAfter(id),
             Some((None, _)) => Self::EntryAfter(StreamId::MAX),
             None => Self::Value(awaited(spec).0),
@@ -242,10 +244,15 @@ impl Awaited {
             (Self::Value(kind), value) => value.is_some_and(|value| value.type_of() == *kind),
             (Self::EntryAfter(id), Some(Value::Stream(stream))) => has_after(stream, *id),
             (Self::EntryAfter(_), _) => false,
-            (Self::Group(name), Some(Value::Stream(stream))) => {
-                stream.groups().get(name).is_none_or(|group| has_after(stream, group.cursor.last_id))
+            (Self::Group(name, claim_ms), Some(Value::Stream(stream))) => {
+                stream.groups().get(name).is_none_or(|group| {
+                    let mut released = group.released_from(StreamId::ZERO);
+                    has_after(stream, group.cursor.last_id)
+                        || claim_ms.is_some_and(|ms| ms <= now_ms)
+                            && released.any(|one| stream.entries().get(one.id).is_some())
+                })
             }
-            (Self::Group(_), _) => true,
+            (Self::Group(..), _) => true,
         }
     }
 }

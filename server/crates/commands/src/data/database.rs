@@ -30,7 +30,15 @@ fn owned_slots(exec: &Exec<'_>) -> impl Iterator<Item = SlotId> {
     exec.tables.used_slots().filter(move |&slot| owned(slot))
 }
 
-/// Those of them that may have keys of the selected database.
+/// Those of them that have keys of the selected database.
+fn slots_with_keys(exec: &Exec<'_>) -> Vec<SlotId> {
+    match exec.tables.modes.of(exec.database).and_then(Database::home) {
+        Some(_) => slots_of_database(exec),
+        None => exec.tables.slots_with_keys_of(exec.database).filter(|slot| (exec.owned)(*slot)).collect(),
+    }
+}
+
+/// Those that may have keys or coordination state of the selected database.
 fn slots_of_database(exec: &Exec<'_>) -> Vec<SlotId> {
     match exec.tables.modes.of(exec.database).and_then(Database::home) {
         Some(home) => Vec::from_iter((exec.owned)(home).then_some(home)),
@@ -71,7 +79,7 @@ pub(super) fn keys(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     let database = exec.tables.modes.route(exec.database);
     let slots = match database.lasting_home().filter(|_| database.keeps_at_home(start_of_pattern(pattern))) {
         Some(home) => Vec::from_iter((exec.owned)(home).then_some(home)),
-        None => slots_of_database(exec),
+        None => slots_with_keys(exec),
     };
     let now_ms = exec.now.unix_ms;
     reply_keys(exec, slots.into_iter(), usize::MAX, &|entry| {
@@ -84,7 +92,7 @@ pub(super) fn keys(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
 /// Counts keys whose time has passed until they are removed, as Redis does.
 pub(super) fn dbsize(exec: &mut Exec<'_>) -> Outcome {
     let keys = exec.tables.keys_in(exec.database).filter(|_| exec.is_alone).unwrap_or_else(|| {
-        slots_of_database(exec).into_iter().map(|slot| exec.tables.own_len(slot, exec.database)).sum()
+        slots_with_keys(exec).into_iter().map(|slot| exec.tables.own_len(slot, exec.database)).sum()
     });
     exec.reply.integer(keys as i64);
     Ok(())
@@ -214,7 +222,7 @@ fn random_slot(exec: &mut Exec<'_>) -> Option<SlotId> {
     match draw(roll, || some.into_iter().map(keys)) {
         Some(drawn) => Some(some[drawn]),
         None => {
-            let used = slots_of_database(exec);
+            let used = slots_with_keys(exec);
             Some(used[draw(roll, || used.iter().copied().map(keys))?])
         }
     }

@@ -26,26 +26,48 @@ pub(super) struct UsedSlots {
     used: SlotSet,
     /// By slot, the number of its tables that are not empty.
     tables: Box<[u32]>,
+    /// By the number of a user's database, the slots that have its keys.
+    by_database: Vec<Option<SlotSet>>,
 }
 
 impl UsedSlots {
     pub(super) fn new(slots: usize) -> Self {
-        Self { used: SlotSet::new(slots), tables: vec![0; slots].into() }
+        Self { used: SlotSet::new(slots), tables: vec![0; slots].into(), by_database: Vec::new() }
     }
 
     pub(super) fn next_from(&self, index: usize) -> Option<usize> {
         self.used.next_from(index)
     }
 
+    pub(super) fn next_in(&self, database: Database, index: usize) -> Option<usize> {
+        self.by_database.get(database.index())?.as_ref()?.next_from(index)
+    }
+
+    fn of_database(&mut self, database: Database) -> Option<&mut SlotSet> {
+        if database == Database::RESERVED {
+            return None;
+        }
+        if self.by_database.len() <= database.index() {
+            self.by_database.resize(database.index() + 1, None);
+        }
+        Some(self.by_database[database.index()].get_or_insert_with(|| SlotSet::new(self.tables.len())))
+    }
+
     /// Records a change of one table.
     #[inline]
-    pub(super) fn record(&mut self, index: usize, before: Count, after: Count) {
+    pub(super) fn record(&mut self, index: usize, database: Database, before: Count, after: Count) {
         match (before.keys, after.keys) {
             (0, 1..) => {
                 self.tables[index] += 1;
                 self.used.insert(index);
+                if let Some(slots) = self.of_database(database) {
+                    slots.insert(index);
+                }
             }
             (1.., 0) => {
+                if let Some(slots) = self.of_database(database) {
+                    slots.remove(index);
+                }
                 self.tables[index] -= 1;
                 if self.tables[index] == 0 {
                     self.used.remove(index);

@@ -3,6 +3,7 @@
 //! The listing goes through the slots in order. Every shard lists from the cursor on until it has enough, and the page ends where
 //! the first of them has stopped.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use carousel_admin::control_request::{LockCursor, LocksRequest};
@@ -10,7 +11,7 @@ use carousel_cluster::config::Feature;
 use carousel_commands::list_locks;
 use carousel_node::ShardSender;
 use carousel_protocol::locks::{ListedLock, LockPage};
-use carousel_protocol::{Database, NodeId};
+use carousel_protocol::{Database, NodeId, SlotId};
 use carousel_shard::Shard;
 use serde::{Deserialize, Serialize};
 
@@ -32,6 +33,8 @@ pub struct Listing {
     locks: Vec<Found>,
     /// The cursor from which locks may be lacking.
     stop: Option<u64>,
+    /// The slots of which these shards are the primary.
+    led: Vec<SlotId>,
 }
 
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -46,6 +49,7 @@ impl Listing {
     fn merge(&mut self, other: Self) {
         self.stop = self.stop.into_iter().chain(other.stop).min();
         self.locks.extend(other.locks);
+        self.led.extend(other.led);
         if let Some(stop) = self.stop {
             self.locks.retain(|found| found.cursor < stop);
         }
@@ -60,7 +64,8 @@ impl Listing {
             .collect();
         slots.retain(|slot| is_led(core, *slot));
         slots.sort_unstable();
-        let mut listing = Self::default();
+        let mut listing =
+            Self { led: tables.slots().filter(|slot| is_led(core, *slot)).collect(), ..Self::default() };
         let (mut steps, mut entries) = (0, 0);
         for slot in slots {
             let mut next = from.start_in(slot);
@@ -105,12 +110,17 @@ impl Control {
 
         let mut page = LockPage::default();
         let mut all = Listing::default();
-        for (node, listing) in nodes.into_iter().zip(listings) {
-            match listing {
-                Some(listing) => all.merge(listing),
-                None if node == self.me => page.missing.push(self.view.own_address()),
-                None => page.missing.push(map.state.address_of(node)),
-            }
+        listings.into_iter().flatten().for_each(|listing| all.merge(listing));
+        let led: BTreeSet<_> = all.led.iter().copied().collect();
+        let unlisted = (0..SlotId::COUNT).filter_map(SlotId::new).filter(|slot| !led.contains(slot));
+        let primaries: BTreeSet<_> =
+            unlisted.map(|slot| map.state.primary_of(slot).unwrap_or(self.me)).collect();
+        for node in primaries {
+            page.missing.push(if node == self.me {
+                self.view.own_address()
+            } else {
+                map.state.address_of(node)
+            });
         }
         if let Some(account) = self.view.limits_of(Some(request.user)) {
             all.locks.retain(|Found { name, lock, .. }| {

@@ -70,6 +70,13 @@ impl Tables {
         self.used_slots.next_from(from)
     }
 
+    /// The slots that have a key in a user's database, ascending.
+    pub(crate) fn slots_with_keys_of(&self, database: Database) -> impl Iterator<Item = SlotId> {
+        let next = move |from| self.used_slots.next_in(database, from);
+        std::iter::successors(next(0), move |index| next(index + 1))
+            .filter_map(|index| self.slots.slot_at(index))
+    }
+
     /// The slots that have a key in any database, ascending.
     pub(crate) fn used_slots(&self) -> impl Iterator<Item = SlotId> {
         std::iter::successors(self.next_used_index(0), |index| self.next_used_index(index + 1))

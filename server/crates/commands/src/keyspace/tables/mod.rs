@@ -327,7 +327,7 @@ impl Tables {
         if before != after {
             self.count_changes += 1;
             self.key_counts.record(self.slots.index_of(slot), database, before, after);
-            self.used_slots.record(self.slots.index_of(slot), before, after);
+            self.used_slots.record(self.slots.index_of(slot), database, before, after);
         }
         if after.keys == 0 && !database.is_main() {
             self.emptied.insert(self.slots.index_of(slot));

@@ -37,6 +37,9 @@ final class Login {
         if (refusal.isOutage()) {
             return new ServerException("TRYAGAIN the server takes no login now");
         }
+        if (refusal.getMessage().startsWith("ERR this port requires TLS")) {
+            return new ServerException("ERR this port requires TLS: connect with rediss://");
+        }
         return new ServerException(refusal.code().equals("WRONGPASS")
             ? "WRONGPASS the user or the password is wrong, or the user is disabled"
             : "ERR the server has refused the login; it may have no password");

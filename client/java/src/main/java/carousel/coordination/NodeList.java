@@ -24,7 +24,7 @@ final class NodeList implements Topology {
         if (isCluster) {
             try {
                 learnMembers(node, timeoutMs, limits);
-            } catch (IOException error) {
+            } catch (IOException | CoordinationException error) {
                 putLast(node, failed);
                 throw error;
             }

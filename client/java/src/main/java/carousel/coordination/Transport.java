@@ -105,7 +105,15 @@ final class Transport {
         } catch (IOException | ServerException error) {
             if (isOutage(error) && limits.leftMs() > 0) {
                 drop(node, pool);
+            } else if (isOutage(error) && blockMs == 0) {
+                // The node may only be slow. But if it hangs, callers with short timeouts would never leave it.
+                routes.values().removeIf(node::equals);
+                avoid(node);
             }
+            throw error;
+        } catch (CoordinationException error) {
+            // Its certificate or its reply is bad. The other nodes may be fine.
+            avoid(node);
             throw error;
         }
     }

@@ -3,6 +3,7 @@ package carousel.coordination;
 import java.nio.charset.StandardCharsets;
 import java.util.ArrayList;
 import java.util.Arrays;
+import java.util.Arrays;
 import java.util.Collections;
 import java.util.List;
 import java.util.regex.Matcher;
@@ -86,10 +87,15 @@ final class Wire {
             if (reply instanceof List) {
                 all.add(decoded((List<?>) reply));
             } else {
-                all.add(reply instanceof byte[] ? text(reply) : reply);
+                all.add(reply instanceof byte[] ? textUnlessBinary((byte[]) reply) : reply);
             }
         }
         return Collections.unmodifiableList(all);
+    }
+
+    private static Object textUnlessBinary(byte[] bytes) {
+        String text = text(bytes);
+        return Arrays.equals(text.getBytes(StandardCharsets.UTF_8), bytes) ? text : bytes;
     }
 
     static List<?> list(Object reply, int sizeMin) {

@@ -1,5 +1,6 @@
 package carousel.coordination;
 
+import static org.junit.jupiter.api.Assertions.assertArrayEquals;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertInstanceOf;
@@ -158,6 +159,21 @@ class CoordinatorTest {
             assertEquals("me", coordinator.leader("boss").orElseThrow().label());
         }
         assertEquals(List.of(), holders.next());
+    }
+
+    @Test
+    void callsWithShortTimeoutsLeaveANodeThatHangs() throws Exception {
+        Coordinator both = open(Coordinator.builder().addresses(address("silent"), address("node")));
+        LockOptions hasty = LockOptions.exclusive().timeout(Duration.ofSeconds(2));
+        assertThrows(LockTimeoutException.class, () -> both.lock("hasty", hasty));
+        both.lock("hasty", hasty).close();
+    }
+
+    @Test
+    void binaryRepliesKeepTheirBytes() throws Exception {
+        byte[] bytes = {-1, -2, 0};
+        Coordinator direct = open(Coordinator.builder().addresses(address("node")));
+        assertArrayEquals(bytes, (byte[]) direct.once(List.of("SET", "b", bytes), List.of("GET", "b")).get(1));
     }
 
     @Test

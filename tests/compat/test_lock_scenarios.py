@@ -1,4 +1,4 @@
-"""One set of faults for the locks, watches and discovery of the Rust client and of the Python, Node.js and Java packages.
+"""One set of faults for the locks, watches and discovery in Rust, Python, Node.js and Java.
 
 Each test runs all client libraries at once. The Rust client has no Sentinel mode, and always gets a client port.
 """

@@ -1,4 +1,4 @@
-"""`DBSIZE`, `KEYS` and `RANDOMKEY` of a lone node show one moment, although they read its shards one after the other."""
+"""`DBSIZE`, `KEYS` and `RANDOMKEY` of a lone node show one moment, although they read its shards in turn."""
 
 from concurrent.futures import ThreadPoolExecutor
 

@@ -40,7 +40,7 @@ It runs in its own process group, and signals are forwarded to that group. If th
 gets SIGTERM, and SIGKILL before the lock can pass on. Processes that the command leaves in the group are
 stopped the same way before the lock is released, and so is the group if cluster-admin is killed. Processes in
 another group, such as daemons, containers and the remote side of ssh, are not stopped: fence them with the token.
-The lock outlives FLUSHDB and FLUSHALL, unless the cluster had a node of 0.3.0 or older when it was requested.
+The lock outlives FLUSHDB and FLUSHALL.
 
 Exit codes:
   the command's own, or 128 plus the signal that ended it

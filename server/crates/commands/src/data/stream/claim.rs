@@ -9,7 +9,8 @@ use carousel_store::{Delivery, GroupCursor, StreamEntry, StreamId};
 use super::group::consumer_change;
 use super::id::{parse_id, parse_start, reply_id};
 use super::{
-    LateCount, StreamError, StreamOutcome, change_all, find_stream, group_of, is, reply_entry, shown,
+    LateCount, StreamError, StreamOutcome, change_all, find_stream, group_of, is, one_more, reply_entry,
+    shown,
 };
 use crate::data::exec::Exec;
 use crate::effect::{RowsBuf, StreamChange};
@@ -82,7 +83,8 @@ pub(super) fn xclaim(exec: &mut Exec<'_>, argv: Argv<'_>) -> StreamOutcome {
             None if options.is_forced => 1,
             Some(_) | None => continue,
         };
-        let deliveries = options.deliveries.unwrap_or(before.saturating_add((!options.is_just_id).into()));
+        let deliveries =
+            options.deliveries.unwrap_or(if options.is_just_id { before } else { one_more(before) });
         claimed.insert(id, Delivery { id, at_ms, count: deliveries });
         reply_claimed(&mut exec.reply, entry, options.is_just_id);
         count += 1;
@@ -124,7 +126,7 @@ pub(super) fn xautoclaim(exec: &mut Exec<'_>, argv: Argv<'_>) -> StreamOutcome {
         match stream.entries().get(delivery.id) {
             None => deleted.push(delivery.id),
             Some(entry) if now_ms.saturating_sub(delivery.at_ms) >= idle_ms_min => {
-                let count = delivery.count.saturating_add((!is_just_id).into());
+                let count = if is_just_id { delivery.count } else { one_more(delivery.count) };
                 claimed.push(Delivery { id: delivery.id, at_ms: now_ms, count });
                 entries.push(entry);
             }

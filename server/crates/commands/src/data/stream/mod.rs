@@ -215,6 +215,11 @@ fn shown(name: &[u8]) -> String {
     String::from_utf8_lossy(name).into_owned()
 }
 
+/// A count of deliveries after one more. It stays at the maximum, which `XNACK ... FATAL` sets.
+fn one_more(deliveries: u64) -> u64 {
+    deliveries.saturating_add(1).min(i64::MAX as u64)
+}
+
 /// A count or a time as an integer reply has it.
 fn signed(number: u64) -> i64 {
     i64::try_from(number).unwrap_or(i64::MAX)

@@ -12,8 +12,8 @@ use super::id::reply_id;
 use super::lag::Counts;
 use super::read_request::{ReadRequest, Start};
 use super::{
-    LateCount, StreamError, StreamOutcome, change_all, find_stream, group_of, read_stream, reply_entries,
-    reply_entry,
+    LateCount, StreamError, StreamOutcome, change_all, find_stream, group_of, one_more, read_stream,
+    reply_entries, reply_entry,
 };
 use crate::data::exec::Exec;
 use crate::effect::{RowsBuf, StreamChange};
@@ -116,11 +116,7 @@ fn read_as_group(
             match entries.get(pending.id) {
                 Some(entry) => {
                     reply_entry(reply, entry);
-                    deliveries.push(Delivery {
-                        at_ms: now_ms,
-                        count: pending.count.saturating_add(1),
-                        ..pending
-                    });
+                    deliveries.push(Delivery { at_ms: now_ms, count: one_more(pending.count), ..pending });
                 }
                 None => reply_deleted(reply, pending.id),
             }
@@ -147,7 +143,7 @@ fn read_as_group(
                 cursor = counts.advance(cursor, entry.id);
             }
             if before.is_some() || request.expects_ack {
-                deliveries.push(Delivery { id: entry.id, at_ms: now_ms, count: delivered.saturating_add(1) });
+                deliveries.push(Delivery { id: entry.id, at_ms: now_ms, count: one_more(delivered) });
             }
             if request.claim_ms.is_some() {
                 reply.array(4);

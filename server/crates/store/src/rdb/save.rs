@@ -31,7 +31,7 @@ pub fn save_for(version: u16, value: Value<'_>, out: &mut Vec<u8>) {
     let start = out.len();
     match value {
         Value::Stream(stream) if version == VERSION => save_for_older(stream, kind::STREAM_2, out),
-        Value::Stream(stream) if version < VERSION_WITH_RELEASES || version >= VALKEY_VERSION => {
+        Value::Stream(stream) if !(VERSION_WITH_RELEASES..VALKEY_VERSION).contains(&version) => {
             save_for_older(stream, kind::STREAM_3, out);
         }
         Value::Hash(HashRef::Expiring { hash, .. }) if version == VALKEY_VERSION => {

@@ -28,7 +28,7 @@ return redis.call('INCR', KEYS[1])"""
 
 def manuals_config(port, nodes):
     """The configuration in the manual, with other addresses."""
-    block = next(block for block in re.findall(r"```text\n(.*?)```", MANUAL.read_text(), re.S) if "tcp-check" in block)
+    block = "".join(part for part in re.findall(r"```text\n(.*?)```", MANUAL.read_text(), re.S) if "tcp-check" in part)
     nodes = dict(zip("abc", nodes, strict=True))
 
     def server(line):

@@ -77,11 +77,12 @@ impl ShardGuard<'_> {
     }
 
     /// The periodic work that visits every slot.
-    fn tidy(&mut self) {
+    fn tidy(&mut self, elapsed_ms: u64) {
         self.core.upkeep().age_index_waits();
         self.core.tables.drop_empty_tables();
         if self.is_member() {
             self.core.upkeep().tidy_memory();
+            self.core.upkeep().watch_prefixes(elapsed_ms);
             self.core.upkeep().adopt_hash_seed();
         }
     }
@@ -173,8 +174,9 @@ pub(super) async fn tick_loop(handle: Rc<ShardHandle>) {
             handle.tidy_lane();
         }
         if now.mono_ns >= tidied_ns + limits::KEYS_COUNTED_EVERY.as_nanos() as u64 {
+            let elapsed_ns = if tidied_ns == 0 { 0 } else { now.mono_ns - tidied_ns };
             tidied_ns = now.mono_ns;
-            handle.enter_own().tidy();
+            handle.enter_own().tidy(elapsed_ns / 1_000_000);
             publisher.begin_period(&handle);
         }
         handle.tick_memory();

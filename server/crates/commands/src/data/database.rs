@@ -21,6 +21,12 @@ const RANDOM_TRIES: usize = 100;
 /// Slots of which RANDOMKEY chooses one by the number of its keys.
 const SLOTS_COMPARED: usize = 8;
 
+/// How often RANDOMKEY chooses those slots anew if they have no key.
+const SLOT_DRAWS: usize = 16;
+
+/// For so few keys, counting their slots is faster than finding one by chance.
+const FEW_KEYS: usize = 64;
+
 /// Bytes of an effect that clears a slot and database, at most.
 const CLEAR_BYTES: usize = 8;
 
@@ -211,21 +217,22 @@ fn random_entry(tables: &Tables, slot: SlotId, database: Database, dice: u64) ->
     found
 }
 
-/// The slot of a random key: of some slots the one with most keys is the likeliest. Where these have none, few slots have any,
-/// and all are counted.
+/// The slot of a random key. It looks at a few random slots, of which the one with most keys is the likeliest. If that keeps
+/// finding none, or if there are few keys, it counts all slots that have some.
 fn random_slot(exec: &mut Exec<'_>) -> Option<SlotId> {
     let (slots, mut dice) = (exec.tables.local_slots(), exec.tables.dice());
-    let mut any = || slots.slot_at((dice.roll() % slots.len() as u64) as usize).expect("it has that many");
-    let some: [SlotId; SLOTS_COMPARED] = std::array::from_fn(|_| any());
-    let (owned, roll) = (exec.owned, exec.tables.roll());
-    let keys = |slot| if owned(slot) { exec.tables.own_len(slot, exec.database) } else { 0 };
-    match draw(roll, || some.into_iter().map(keys)) {
-        Some(drawn) => Some(some[drawn]),
-        None => {
-            let used = slots_with_keys(exec);
-            Some(used[draw(roll, || used.iter().copied().map(keys))?])
+    let keys = |slot| if (exec.owned)(slot) { exec.tables.own_len(slot, exec.database) } else { 0 };
+    let are_few = exec.tables.keys_in(exec.database).is_some_and(|count| count <= FEW_KEYS);
+    for _ in 0..if are_few { 0 } else { SLOT_DRAWS } {
+        let mut any =
+            || slots.slot_at((dice.roll() % slots.len() as u64) as usize).expect("it has that many");
+        let some: [SlotId; SLOTS_COMPARED] = std::array::from_fn(|_| any());
+        if let Some(drawn) = draw(dice.roll(), || some.into_iter().map(keys)) {
+            return Some(some[drawn]);
         }
     }
+    let used = slots_with_keys(exec);
+    Some(used[draw(dice.roll(), || used.iter().copied().map(keys))?])
 }
 
 /// `CLUSTER COUNTKEYSINSLOT slot`, `CLUSTER GETKEYSINSLOT slot count`: of a slot that this node does not serve there

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use carousel_cluster::config::{ClusterState, Feature};
+use carousel_cluster::config::Feature;
 use carousel_commands::keyspace::prefixes::{PrefixSample, PrefixSize, Watched, first_part_of};
 use carousel_node::{NodeView, ShardSender};
 use carousel_protocol::Database;
@@ -38,14 +38,6 @@ fn merge(all: &mut AllFindings, more: AllFindings) {
         own.sample.merge(sample);
         own.watched = own.watched.take().or(watched);
     }
-}
-
-/// Lets a shard go on watching the homes that it leads. Call it about once a second.
-pub(super) fn keep_watching(core: &mut Shard, state: &ClusterState, elapsed_ms: u64) {
-    let is_here = |home| core.tables.local_slots().has(home) && is_led(core, home);
-    let led: BTreeSet<_> =
-        state.databases.homes.iter().filter(|(_, home)| is_here(**home)).map(|(number, _)| *number).collect();
-    core.tables.prefixes.tick(&led, elapsed_ms);
 }
 
 /// What this node has found. `wanted` are prefixes to look for, also in sharded databases.

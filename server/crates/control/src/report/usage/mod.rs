@@ -113,12 +113,7 @@ impl Usage {
         let elapsed = rates.begin_period();
         let elapsed_ms = elapsed.as_millis() as u64;
         let state = self.view.map().state.clone();
-        let for_shards = state.clone();
-        let take = move |core: &mut Shard| {
-            super::prefixes::keep_watching(core, &for_shards, elapsed_ms);
-            core.tables.sampler.take(elapsed_ms)
-        };
-        let samples = self.on_shards(take).await;
+        let samples = self.on_shards(move |core| core.tables.sampler.take(elapsed_ms)).await;
         let database_rates = self.database_rates.clone();
         let adding = tokio::task::spawn_blocking(move || {
             rates.add(elapsed, &samples);

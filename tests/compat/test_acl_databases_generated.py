@@ -39,9 +39,9 @@ NOT_SENT = """acl asking auth bgrewriteaof bgsave client cluster config discard 
 module multi psubscribe punsubscribe quit readonly readwrite replconf replicaof reset save shutdown slaveof
 ssubscribe subscribe sunsubscribe unsubscribe wait waitaof"""
 #: They need no database either. Every command in neither list must be denied outside the user's own.
-SHARED = """carousel|database carousel|slots carousel|status command echo function|dump function|kill function|list
-function|stats info lastsave memory|doctor memory|malloc-stats memory|purge memory|stats pfselftest ping publish pubsub
-role script slowlog|len slowlog|reset spublish time unwatch"""
+SHARED = """carousel|database carousel|locks carousel|slots carousel|status command echo function|dump function|kill
+function|list function|stats info lastsave memory|doctor memory|malloc-stats memory|purge memory|stats pfselftest ping
+publish pubsub role script slowlog|len slowlog|reset spublish time unwatch"""
 #: The subcommands that NOT_SENT does not cover.
 ON_KEYS = {"cluster|countkeysinslot", "cluster|getkeysinslot"}
 

@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 
 use carousel_protocol::resp::Argv;
+use carousel_protocol::resp::number::parse_i64;
 use carousel_store::{Release, StreamId};
 
 use super::id::parse_id;
 use super::{StreamError, StreamOutcome, change_all, find_stream, group_of, is, shown};
-use crate::data::exec::{Exec, integer, integer_from};
+use crate::data::exec::{Exec, integer};
 use crate::effect::{RowsBuf, StreamChange};
 use crate::error::CommandError;
 
@@ -40,7 +41,8 @@ impl Request {
             let (word, has_value) = (argv.get(next), next + 1 < argv.len());
             next += 1;
             if is(word, "IDS") && has_value {
-                let count = integer_from(argv.get(next), 1, "numids must be a positive integer")?;
+                let count = parse_i64(argv.get(next)).filter(|count| (1..=i32::MAX.into()).contains(count));
+                let count = count.ok_or_else(|| refuse("numids must be a positive integer"))?;
                 let first = next + 1;
                 next = first.saturating_add(count as usize);
                 if next > argv.len() {

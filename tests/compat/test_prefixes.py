@@ -230,15 +230,19 @@ def test_a_change_of_rule_goes_on_after_ctrl_c_and_a_restart_and_can_be_cancelle
     node, other = cluster.nodes
     admin(node, *ONLY_CACHE)
     with Client(node.port) as client:
+        # These make several pieces, so that the lock is taken before the change reaches the last slots.
+        filler = [f"filler:{n}" for n in range(4_000)]
+        assert set(client.pipeline(*(["SET", name, "x" * 9_000] for name in filler))) == {"OK"}
         # A session with a lock in another slot stops a change that spreads all keys.
         late, later = [name for name in map(str, range(10_000)) if key_slot(name.encode()) > 16_300][:2]
         session = client.call("CO.OPEN", late, 600_000)
         with Program(tmp_path, node, "database", "shard", 0) as command:
             while client.call("CLIENT", "FORWARD", "SLOT") is not None:
                 assert command.child.poll() is None, command.output()
-            assert client.call("CO.LOCK", later, session, 1) > 0
+            assert isinstance(token := client.call("CO.LOCK", later, session, 1), int), token
             command.says("it waits").child.send_signal(signal.SIGINT)
             assert command.says("database cancel").child.wait(timeout=60) == 130
+        assert set(client.pipeline(*(["DEL", name] for name in filler))) == {1}
     cluster.stop()
     harness.start_all(cluster.nodes)
     cluster.settled()

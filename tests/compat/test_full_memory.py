@@ -111,11 +111,13 @@ def test_one_database_takes_the_memory_of_an_idle_one(policy):
     "has_log", [pytest.param(True, marks=pytest.mark.long), False], ids=["from the log", "by a transfer"]
 )
 def test_a_big_slot_catches_up_without_a_second_copy(has_log):
+    # Each value takes 16 KiB, so two copies alone would reach the bound.
+    keys, size, bound = 6_400, 16_000, promised_bytes(128 * MIB, SHARDS)
     with limited(3, 128, "noeviction") as nodes:
         healing.form(nodes, "--unsharded")
         (primary,) = (node for node in nodes if node.address == databases(nodes[0])[0]["primary"])
         other, replica = (node for node in nodes if node is not primary)
-        assert not fill(primary, "k", 6_000, 16_000)
+        assert not fill(primary, "k", keys, size)
         harness.settled(nodes, balanced=True)
         replica.stop()
         assert not fill(primary, "k", 500, 15_000)
@@ -134,7 +136,7 @@ def test_a_big_slot_catches_up_without_a_second_copy(has_log):
             replica.kill()
             replica.start()
             assert_equal_copies(nodes)
-        assert highest[replica] < 160 * MIB and keys_in(replica) == 6_000
+        assert highest[replica] < bound and keys_in(replica) == keys
 
 
 @pytest.mark.long

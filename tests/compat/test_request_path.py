@@ -242,6 +242,24 @@ def test_a_job_stays_if_the_primary_hears_late_that_its_worker_left(nodes, enter
         check_unblock(operator, worker, producer)
 
 
+def test_a_worker_that_leaves_at_once_does_not_take_its_offer(nodes, enter):
+    primary, proxy, _ = nodes
+    producer, observer = enter("unsharded at the primary"), enter("client port")
+    for _ in range(30):
+        await_blocking_keys(primary, 0)
+        worker = enter("unsharded elsewhere")
+        # The worker's node learns together that the queue was empty, and that it has a job now.
+        with held(link.responses for link in links(PROXY, proxy, primary)):
+            worker.send(["BLPOP", "queue", 0])
+            # Without a pause, because a command counts as just arrived for only 10 ms.
+            deadline = time.monotonic() + WAIT_SECONDS
+            while "total_blocking_keys:1" not in observer.call("INFO", "clients"):
+                assert time.monotonic() < deadline, "the worker does not wait"
+            worker.close()
+            assert producer.call("RPUSH", "queue", "job") == 1
+        take_remaining_job(producer)
+
+
 @pytest.mark.parametrize("pushes", ["at once", "one by one"])
 @pytest.mark.parametrize("way", UNSHARDED_WAYS)
 def test_workers_at_several_nodes_are_served_in_order_and_before_the_pusher(nodes, connect, enter, way, pushes):

@@ -54,6 +54,7 @@ pub(super) struct Blocking<'a> {
     /// See [`crate::relay::Router::with_fixed_ids`].
     fixed: Option<&'a OwnedCommand>,
     until_ns: Option<u64>,
+    attempts: Attempts,
     pub(super) places: Places<'a>,
 }
 
@@ -102,8 +103,15 @@ impl Connection {
                 .and_then(|_| deadline_ns(self.handle.now(), interval_ms))
                 .filter(|ns| until_ns.is_none_or(|until_ns| *ns < until_ns));
             let (places, until_ns) = (Places::new(&self.router), again_ns.or(until_ns));
-            let mut blocking =
-                Blocking { connection: self, input, command, fixed: fixed.as_ref(), until_ns, places };
+            let mut blocking = Blocking {
+                connection: self,
+                input,
+                command,
+                fixed: fixed.as_ref(),
+                until_ns,
+                attempts: Attempts::new(),
+                places,
+            };
             let ended = blocking.take_steps(wait.take()).await;
             drop(blocking);
             match ended {
@@ -143,12 +151,12 @@ impl Connection {
 impl Blocking<'_> {
     /// `None` if the command must begin again, in another mode of its database.
     async fn take_steps(&mut self, mut wait: Option<Wait>) -> Result<Option<Answer>, Unserved> {
-        let (Connection { handle, router, .. }, mut attempts) = (self.connection, Attempts::new());
+        let Connection { handle, router, .. } = self.connection;
         loop {
-            let stepped = match attempts.next(self.keys()) {
+            let stepped = match self.attempts.next(self.keys()) {
                 Step::Execute => self.execute(wait.take()).await?,
-                Step::ExecuteDirectly(slot) => self.execute_directly(slot, attempts.has_tried()).await?,
-                Step::Relay => self.relay(attempts.has_tried()).await?,
+                Step::ExecuteDirectly(slot) => self.execute_directly(slot).await?,
+                Step::Relay => self.relay(self.attempts.has_tried()).await?,
                 Step::Probe(offered) => Box::pin(self.probe(offered)).await?,
                 Step::AwaitOffer(pause) => self.await_offer(pause).await?,
                 Step::Call => Box::pin(self.call()).await?,
@@ -161,9 +169,9 @@ impl Blocking<'_> {
             };
             match stepped {
                 Stepped::Answered(answer) => return Ok(Some(answer)),
-                Stepped::Unanswered(outcome) => attempts.note(outcome),
+                Stepped::Unanswered(outcome) => self.attempts.note(outcome),
             }
-            if attempts.has_tried() {
+            if self.attempts.has_tried() {
                 self.command = self.fixed.unwrap_or(self.command);
                 // An offer that has come in time is taken.
                 if !self.places.has_offer() && self.until_ns.is_some_and(|ns| handle.now().mono_ns >= ns) {
@@ -186,6 +194,14 @@ impl Blocking<'_> {
             Some(slot) if self.connection.is_primary_of(slot) => Keys::Here(slot),
             None if !is_move(command.spec) && !is_stream_read(command.spec) => Keys::Several,
             _ => Keys::Elsewhere,
+        }
+    }
+
+    /// Whether the client must not take an element. Only its first attempt can count as executed on arrival.
+    fn has_gone(&self) -> bool {
+        match self.attempts.has_tried() {
+            true => !self.connection.session.client.is_there(),
+            false => self.connection.has_gone(),
         }
     }
 
@@ -215,15 +231,15 @@ impl Blocking<'_> {
         Ok(Stepped::Answered(Answer::Ready(served.ok_or(Unserved::TimedOut)??)))
     }
 
-    async fn execute_directly(&mut self, slot: SlotId, has_tried: bool) -> Result<Stepped, Unserved> {
-        let (connection, command) = (self.connection, self.command);
+    async fn execute_directly(&mut self, slot: SlotId) -> Result<Stepped, Unserved> {
+        let (connection, command, has_tried) = (self.connection, self.command, self.attempts.has_tried());
         let Connection { handle, router, session, .. } = connection;
         // The relay also names a write's author, and limits its reply.
         let is_alone = connection.outbox.is_relay_idle()
             && connection.done >= connection.input.len()
             && session.tracking.is_none()
             && !handle.settings().has_hard_output_limit;
-        if !(is_alone || has_tried) || connection.has_gone() {
+        if !(is_alone || has_tried) || self.has_gone() {
             return Ok(Stepped::Unanswered(Outcome::Declined));
         }
         self.places = Places::new(router);
@@ -309,7 +325,7 @@ impl Blocking<'_> {
         (reach, traits): (Reach, Traits),
         queues: bool,
     ) -> Result<RequestId, Failure> {
-        if self.connection.has_gone() {
+        if self.has_gone() {
             return Err(Failure::Stopped);
         }
         let waiter = if let Reach::Slot(slot) = reach { self.places.waiter_in(slot) } else { None };

@@ -89,6 +89,11 @@ impl Slots {
         matches!(self.serve(slot), Serve::Leading | Serve::LeadingReadOnly | Serve::Locked)
     }
 
+    /// Whether this shard is the slot's primary, also while it hands the slot over.
+    pub fn is_primary_of(&self, slot: SlotId) -> bool {
+        self.leads(slot) || self.slot(slot).lead().is_some()
+    }
+
     /// Whether the slot has uncommitted records.
     #[inline]
     pub fn is_open(&self, slot: SlotId) -> bool {

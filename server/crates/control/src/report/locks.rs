@@ -15,7 +15,6 @@ use carousel_protocol::{Database, NodeId, SlotId};
 use carousel_shard::Shard;
 use serde::{Deserialize, Serialize};
 
-use super::usage::is_led;
 use crate::error::Result;
 use crate::node_rpc::{NodeReply, NodeRequest, ask};
 use crate::run::Control;
@@ -62,10 +61,12 @@ impl Listing {
             .into_iter()
             .filter_map(|index| tables.local_slots().slot_at(index))
             .collect();
-        slots.retain(|slot| is_led(core, *slot));
+        slots.retain(|slot| core.slots.is_primary_of(*slot));
         slots.sort_unstable();
-        let mut listing =
-            Self { led: tables.slots().filter(|slot| is_led(core, *slot)).collect(), ..Self::default() };
+        let mut listing = Self {
+            led: tables.slots().filter(|slot| core.slots.is_primary_of(*slot)).collect(),
+            ..Self::default()
+        };
         let (mut steps, mut entries) = (0, 0);
         for slot in slots {
             let mut next = from.start_in(slot);

@@ -11,7 +11,6 @@ use carousel_protocol::prefixes::{Prefix, PrefixSummary, PrefixUses};
 use carousel_shard::Shard;
 use serde::{Deserialize, Serialize};
 
-use super::usage::is_led;
 use crate::error::Result;
 use crate::node_rpc::{NodeReply, NodeRequest, ask};
 use crate::run::Control;
@@ -70,7 +69,7 @@ fn databases_in_use(core: &mut Shard) -> BTreeSet<Database> {
 
 fn findings_of(core: &mut Shard, database: Database, wanted: &[String]) -> Option<Findings> {
     let mut led: Vec<_> = database.home().map_or_else(|| core.tables.slots().collect(), |home| vec![home]);
-    led.retain(|slot| core.tables.local_slots().has(*slot) && is_led(core, *slot));
+    led.retain(|slot| core.tables.local_slots().has(*slot) && core.slots.is_primary_of(*slot));
     let watched = database
         .layout()
         .filter(|(home, ..)| led.contains(home))

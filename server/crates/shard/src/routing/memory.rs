@@ -40,17 +40,6 @@ impl Upkeep<'_> {
         self.0.tables.shrink_coordination();
     }
 
-    /// Goes on watching the prefixes of the homes that are led here; to be called about once a second.
-    pub fn watch_prefixes(&mut self, elapsed_ms: u64) {
-        let Shard { config, slots, tables, .. } = &mut *self.0;
-        let is_led = |home| {
-            tables.local_slots().has(home) && (slots.leads(home) || slots[slots.index(home)].lead().is_some())
-        };
-        let homes = config.cluster().into_iter().flat_map(|state| &state.databases.homes);
-        let led = homes.filter(|(_, home)| is_led(**home)).map(|(number, _)| *number).collect();
-        tables.prefixes.tick(&led, elapsed_ms);
-    }
-
     /// One step of defragmenting all copies, also those under construction.
     pub fn defrag(&mut self, step: &mut Defrag<'_>) -> ControlFlow<()> {
         let shard = &mut *self.0;

@@ -15,9 +15,18 @@ use crate::replication::set_aside::is_from_before;
 use crate::slot::{Role, Serve};
 use crate::survey::Survey;
 use crate::view::{Stats, Upkeep};
-use crate::{CommitWait, Counters, KeyCounts};
+use crate::{CommitWait, Counters, KeyCounts, Shard};
 
 impl Upkeep<'_> {
+    /// Goes on watching the prefixes of the homes that are led here; to be called about once a second.
+    pub fn watch_prefixes(&mut self, elapsed_ms: u64) {
+        let Shard { config, slots, tables, .. } = &mut *self.0;
+        let is_led = |home| tables.local_slots().has(home) && slots.is_primary_of(home);
+        let homes = config.cluster().into_iter().flat_map(|state| &state.databases.homes);
+        let led = homes.filter(|(_, home)| is_led(**home)).map(|(number, _)| *number).collect();
+        tables.prefixes.tick(&led, elapsed_ms);
+    }
+
     /// Makes the running key counts follow the slots that have changed their primary. [`Stats::keys_by_database`] is right
     /// without this, but reads the tables of those slots.
     pub fn count_led_slots(&mut self) {

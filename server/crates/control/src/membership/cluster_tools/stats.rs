@@ -16,7 +16,7 @@ impl Control {
     pub(super) async fn keys_by_slot(&self) -> Result<Vec<(SlotId, usize)>> {
         let counts = self.shards.iter().map(|shard| {
             shard.ask(|core| {
-                let led = core.tables.slots().filter(|slot| crate::report::usage::is_led(core, *slot));
+                let led = core.tables.slots().filter(|slot| core.slots.is_primary_of(*slot));
                 led.map(|slot| (slot, core.tables.keys_of(slot))).collect::<Vec<_>>()
             })
         });

@@ -17,8 +17,8 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
+use super::Usage;
 use super::rates::Key;
-use super::{Usage, is_led};
 use crate::tasks::{join_all, spawn};
 
 /// Keys that a shard reads in one step, and the pause after it.
@@ -85,7 +85,10 @@ impl Usage {
 
     async fn search_shard(&self, shard: &ShardSender) {
         let slots = shard.ask(|core| {
-            let led = core.tables.slots().filter(|slot| is_led(core, *slot) && !core.tables.is_empty(*slot));
+            let led = core
+                .tables
+                .slots()
+                .filter(|slot| core.slots.is_primary_of(*slot) && !core.tables.is_empty(*slot));
             led.map(|slot| (core.tables.used_bytes_of(slot), slot)).collect()
         });
         let mut search = Search { slots: slots.await.unwrap_or_default(), position: START };
@@ -153,7 +156,7 @@ impl Search {
 /// The key as it is now, if it still exists and this shard leads its slot.
 fn measure(core: &Shard, found: &Found, now_ms: u64) -> Option<Found> {
     let (slot, database, name) = &found.key;
-    if !core.tables.local_slots().has(*slot) || !is_led(core, *slot) {
+    if !core.tables.local_slots().has(*slot) || !core.slots.is_primary_of(*slot) {
         return None;
     }
     let (database, _) = core.tables.tables_of(*slot).find(|(one, _)| one.get() == *database)?;

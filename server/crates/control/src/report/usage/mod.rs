@@ -150,7 +150,7 @@ impl Usage {
     async fn slots(&self) -> (Vec<SlotUsage>, bool) {
         self.collect().await;
         let sizes = self.on_shards(|core| {
-            let led = core.tables.slots().filter(|slot| is_led(core, *slot));
+            let led = core.tables.slots().filter(|slot| core.slots.is_primary_of(*slot));
             led.map(|slot| (slot, core.tables.keys_of(slot), core.tables.used_bytes_of(slot)))
                 .collect::<Vec<_>>()
         });
@@ -166,11 +166,6 @@ impl Usage {
         slots.retain(|slot| slot.keys > 0 || slot.lasting > 0.0);
         (slots, sizes.len() == self.shards.len())
     }
-}
-
-/// Whether the shard is the slot's primary, also while it hands the slot over.
-pub(crate) fn is_led(core: &Shard, slot: SlotId) -> bool {
-    core.slots.leads(slot) || core.slot(slot).lead().is_some()
 }
 
 impl Control {

@@ -46,6 +46,9 @@ def requests_between(own, other):
         yield [("WATCH", "w"), change, ("SELECT", other), *multi(("INCR", "w")), ("SELECT", own)]
     if own != SHARDED:
         yield [("EVAL", LATE_SELECT, 0, other), ("EVAL", LATE_SELECT, 0, own)]
+        yield multi(("SET", "m", 1), ("EVAL", "return redis.call('MOVE', KEYS[1], ARGV[1])", 1, "m", other))
+        for database in (other, own):
+            yield multi(("INCR", "n"), ("EVAL", select_first, 0, database))
     for database in (own, other):
         yield [("SELECT", database), ("DBSIZE",), ("MGET", *"ackdnw"), ("PEXPIRETIME", "k"), ("LRANGE", "big", 0, -1)]
 

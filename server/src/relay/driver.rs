@@ -71,10 +71,11 @@ pub(crate) fn describe<'a>(
             let program = Program::find(handle, spec, argv)?;
             (has_script, names_all_keys) = (true, names_all_keys && slots.len() > before);
             traits.needs_sources |= matches!(spec.id, CommandId::EvalSha | CommandId::EvalShaRo);
-            let Mentions { pushes, publishes, other_keys, late_database, .. } = program.mentions(argv);
-            // At its primary, a script could not start again once it has written.
-            let may_be_too_late = late_database && !program.is_read_only && home.is_some();
-            names_all_keys &= !(may_be_too_late && admit_several(handle).is_ok());
+            let mentions @ Mentions { pushes, publishes, other_keys, .. } = program.mentions(argv);
+            // At its primary, a script could not start again once it or its transaction has written.
+            let may_be_too_late =
+                mentions.late_database && !program.is_read_only || mentions.database && traits.writes;
+            names_all_keys &= !(may_be_too_late && home.is_some() && admit_several(handle).is_ok());
             traits.may_widen |= other_keys && database.home().is_none();
             if !program.is_read_only {
                 traits = Traits {

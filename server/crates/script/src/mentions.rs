@@ -13,7 +13,9 @@ pub struct Mentions {
     pub publishes: bool,
     /// A key that is not plainly one of `KEYS`.
     pub other_keys: bool,
-    /// `SELECT`, `MOVE` or `COPY ... DB`, where another command may have run before.
+    /// `SELECT`, `MOVE` or `COPY ... DB`.
+    pub database: bool,
+    /// The same, where another command may have run before.
     pub late_database: bool,
     /// An `FT.*` command.
     pub searches: bool,
@@ -26,7 +28,9 @@ impl Mentions {
         let tokens = if is_read { tokens(source) } else { Vec::new() };
         let other_keys = !is_read || !uses_only_declared_keys(&tokens);
         let searches = tokens.windows(3).any(|three| matches!(three, [b"'" | b"\"", b"FT" | b"ft", b"."]));
-        Self { other_keys, late_database: names_database_late(&tokens), searches, ..Self::default() }
+        let before = before_last_database(&tokens);
+        let late_database = before.is_some_and(may_run_command);
+        Self { other_keys, database: before.is_some(), late_database, searches, ..Self::default() }
             .with(source)
     }
 
@@ -59,15 +63,19 @@ pub(crate) fn tokens(source: &[u8]) -> Vec<&[u8]> {
         .collect()
 }
 
-/// See [`Mentions::late_database`]. Any call whose first argument is such a name counts, because scripts rename `redis.call`.
-fn names_database_late(tokens: Tokens<'_>) -> bool {
+/// What comes before the last call that [names a database](Mentions::database). Any call whose first argument is such a name
+/// counts, because scripts rename `redis.call`.
+fn before_last_database(tokens: Tokens<'_>) -> Option<Tokens<'_>> {
     let is = |token: &[u8], word: &str| token.eq_ignore_ascii_case(word.as_bytes());
     let has_db_option =
         tokens.windows(3).any(|three| matches!(three, [b"'" | b"\"", word, b"'" | b"\""] if is(word, "db")));
     let names_database = |five: &[&[u8]]| matches!(five, [b"(", b"'" | b"\"", name, _, b","] if is(name, "select") || is(name, "move") || is(name, "copy") && has_db_option);
-    let Some(last) = tokens.windows(5).rposition(names_database) else { return false };
     // The token before the parenthesis is that call's own.
-    tokens[..last.saturating_sub(1)]
+    tokens.windows(5).rposition(names_database).map(|last| &tokens[..last.saturating_sub(1)])
+}
+
+fn may_run_command(tokens: Tokens<'_>) -> bool {
+    tokens
         .iter()
         .any(|token| matches!(*token, b"call" | b"pcall" | b"for" | b"while" | b"repeat" | b"function"))
 }

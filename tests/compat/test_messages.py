@@ -7,7 +7,7 @@ import pytest
 import harness
 from deployment import failed, primary_of
 from harness import eventually
-from peer_relay import PROXY, REPLICATION, add_relays, held, links
+from peer_relay import PROXY, REPLICATION, add_relays, cut, held, links
 from ports import Client, Error, ask, multi
 
 APPEND = "redis.call('RPUSH', KEYS[1], ARGV[1]) return redis.call('PUBLISH', KEYS[1], ARGV[1])"
@@ -147,6 +147,17 @@ def test_scripts_and_transactions_count_the_subscribers_of_all_nodes(nodes, conn
     client.call("HELLO", 3)
     count = [*CALL, "PUBSUB", "NUMSUB", "own"]
     assert client.pipeline(["SUBSCRIBE", "own"], count, ["UNSUBSCRIBE"], count)[1::2] == [["own", 1], ["own", 0]]
+
+
+@pytest.mark.parametrize("command", ["UNSUBSCRIBE", "RESET"])
+def test_the_end_of_a_subscription_is_confirmed_once_the_primary_knows_it(nodes, connect, subscribe, command):
+    primary, other, _ = nodes
+    (subscriber,), client = subscribe([other], "leaving"), connect(primary)
+    with cut(other, primary):
+        subscriber.send([command])
+        assert not subscriber.has_input(0.2)
+    subscriber.reply()
+    assert client.call(*CALL, "PUBLISH", "leaving", 1) == 0
 
 
 def test_a_script_meets_no_rule_of_a_cluster(nodes):

@@ -394,13 +394,16 @@ impl Connection {
         {
             return later(Task::Replicas(wanted));
         }
-        let start = self.batch.out.len();
+        let (start, had_subscribed) = (self.batch.out.len(), self.session.subscriber.is_some());
         let mut reply = ReplyWriter::new(&mut self.batch.out, self.session.version);
         run_connection_command(spec, argv, &mut self.session, &self.handle.node, &mut reply, now);
         self.session.push_before_reply(spec, &mut self.batch.out, start);
         self.after_session_command(now);
         if spec.id == CommandId::Reset {
             self.discard_transaction();
+            if had_subscribed {
+                self.hold_until_shared();
+            }
         }
         self.session
             .settings_change

@@ -25,9 +25,14 @@ impl Connection {
     pub(crate) fn share_subscriptions(&self) {
         if let Some(subscriber) = &self.session.subscriber
             && subscriber.has_changed.swap(false, Ordering::Relaxed)
-            && self.session.relays()
-            && self.handle.has_other_members()
         {
+            self.hold_until_shared();
+        }
+    }
+
+    /// Holds the replies of the current batch until the other nodes know this node's subscriptions.
+    pub(crate) fn hold_until_shared(&self) {
+        if self.session.relays() && self.handle.has_other_members() {
             let handle = self.handle.clone();
             let shared = handle.node.pubsub.until_shared(&handle.node.map().unreachable);
             self.outbox.hold_next(Box::pin(async move {

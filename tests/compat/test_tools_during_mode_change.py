@@ -75,19 +75,21 @@ def test_the_other_tools_read_load_and_lock_a_mixed_database(tmp_path, mode):
 @pytest.mark.long
 def test_a_bridge_and_a_standby_that_begin_during_a_change_end_with_all_keys(tmp_path):
     node = filled(tmp_path, "--standalone").nodes[0]
-    follower, standby = importing.source(tmp_path).start(), harness.Cluster(tmp_path).create(1).nodes[0]
+    follower, standby = importing.source(tmp_path).start(), harness.Cluster(tmp_path, proxy=True).create(1).nodes[0]
     with half_sharded(tmp_path, node) as command:
         bridge = Bridge(tmp_path, node, "--to", follower.address)
         with (
             Program(tmp_path, node, *bridge.command, *bridge.arguments) as bridging,
             Program(tmp_path, standby, "standby", "--from", node.address) as following,
         ):
-            for program in (bridging, following):
-                program.says("mode")
+            # A bridge waits for the end of the change, but a standby follows it.
+            bridging.says("mode")
+            following.says("follows")
+            assert len(ask(standby.proxy_port, "KEYS", "key:*")) == KEYS
             bridge.failure("--finish")
             assert ask(node.port, "SET", "key:0", "still writable") == "OK"
             command.release()
             bridging.says("the target follows")
-            following.says("follows")
-            for copy in (follower, standby):
-                eventually(f"{copy.name} has all keys", lambda c=copy: len(ask(c.port, "KEYS", "key:*")) == KEYS)
+            assert len(ask(follower.port, "KEYS", "key:*")) == KEYS
+            eventually("the standby has followed the change", lambda: ask(standby.port, "DBSIZE") == KEYS)
+            assert ask(standby.proxy_port, "GET", "key:0") == "still writable"

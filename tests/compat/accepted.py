@@ -142,7 +142,7 @@ REPLIES = [
     (r"[HSZ]?SCAN", r"-ERR invalid cursor", r"\*.*", "for Redis a cursor ends at its first NUL"),
     (r"HSCAN", r"-ERR syntax error", r"-ERR invalid cursor", "an empty cursor is 0, as in Redis 7, so Carousel names the next mistake"),
     (r"H[GS]ETEX", r"-ERR FIELDS requires at least .*", r"-ERR (invalid number of fields|wrong number of arguments)", "Carousel words it as for HEXPIRE"),
-    (r"SORT(_RO)?", r"\*\[(\$-?[\d.]+(, )?)+\]", r"-ERR One or more scores .*", "7.0 sees the errno of an earlier number that was out of range"),
+    (r"SORT(_RO)?", r"\*\[(\$-?[\d.]+(, )?)*\]", r"-ERR One or more scores .*", "7.0 sees the errno of an earlier number that was out of range"),
     (r"SCRIPT\|DEBUG", r"\+OK|-ERR there is no script debugger.*", r"-ERR (SCRIPT DEBUG must be called outside|Use SCRIPT DEBUG).*", "there is no Lua debugger"),
     (r"EVAL", r"-ERR .* to 'pack' \(string too short\).*", r"-ERR .* to 'pack' \(string too short\).*", "Redis names the argument after the short one"),
     (r"EVALSHA(_RO)?", r"-ERR (Number of keys|value is not an integer).*", r"-NOSCRIPT.*", "Redis checks the length of the hash first"),

@@ -83,6 +83,9 @@ class ThroughProxy(Play):
             ours, theirs = map(accepted_proxy.without_negative_zero, (ours, theirs))
         if super().is_same(request, ours, theirs):
             return True
+        if request.name == "SCAN" and request.args[1].startswith(b"-") and theirs[0] == "-":
+            # A cursor beyond the last slot ends the scan before any primary has read the options.
+            return True
         return accepted_proxy.why(request.name, accepted.shown(ours), accepted.shown(theirs)) is not None
 
 
@@ -221,6 +224,11 @@ def wait_for_forwarded_messages(side, sender):
         assert side.call(connection, "SUNSUBSCRIBE")[0] == ">"
 
 
+def has_no_subscriptions(side):
+    questions = itertools.product(range(len(side.sockets)), ["CHANNELS", "SHARDCHANNELS", "NUMPAT"])
+    return all(side.call(connection, "PUBSUB", kind) in [("*", []), (":", b"0")] for connection, kind in questions)
+
+
 @sizes
 def test_subscribers_on_three_nodes_receive_what_they_do_from_redis(proxy_trio, redis_8, is_full):
     ports = proxy_ports(proxy_trio)
@@ -229,5 +237,6 @@ def test_subscribers_on_three_nodes_receive_what_they_do_from_redis(proxy_trio, 
             assert side.call(0, "FLUSHALL") == ("+", b"OK")
         for connection in range(len(ports)):
             assert marking.call(connection, "HELLO", "3")[0] == "%"
+        harness.eventually("no closed connection counts", lambda: has_no_subscriptions(ours))
         answers_min = ANSWERS_MIN if is_full else 10
         play_until_covered(ours, theirs, answers_min, normalised, partial(wait_for_forwarded_messages, marking))

@@ -170,6 +170,9 @@ class DrawPlay(FamilyPlay):
         if command.caller and ours[0] == theirs[0] == "-" and b"\0" in b"".join(command.args):
             # As outside scripts, the two servers quote a NUL differently.
             return ours[1].split()[0] == theirs[1].split()[0]
+        if command.name == "HSCAN" and command.args[2:3] == [b""] and theirs == ("-", b"ERR invalid cursor"):
+            # For Carousel, as for Redis 7, an empty cursor is 0.
+            return True
         if theirs[0] == "-" and self.family.REFERENCE == "valkey":
             # In its errors of scripts, Valkey gives its own name or none.
             ours, theirs = map(without_product_name, (ours, theirs))

@@ -171,7 +171,11 @@ class Flushes(Workload):
         self.flusher = Flusher(scene, scene.dice.choice(scene.endpoints(self.DATABASE)), trusts_refusals=True)
 
     def clients(self) -> Iterator[Task]:
-        yield self.repeat(self.flusher.cycle, 0.1)
+        yield self.repeat(self.cycle, 0.1)
+
+    async def cycle(self) -> None:
+        if self.scene.allows_flushes:
+            await self.flusher.cycle()
 
     def successes(self) -> int:
         return self.scene.tally["flushes acknowledged"]

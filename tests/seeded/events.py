@@ -19,6 +19,7 @@ from witnesses import WITNESSES, Stage
 
 # The workloads use the databases below this one.
 FIRST_UNUSED_DATABASE = 6
+FLUSHING_S_MAX = 15
 
 
 @dataclass(frozen=True)
@@ -244,7 +245,12 @@ async def create(scene: Scene) -> None:
         return
     await start_nodes(scene, 2)
     addresses = [node.address for node in deployment.nodes]
-    await deployment.admin("create", "--standalone", *addresses)
+    creation = asyncio.ensure_future(deployment.admin("create", "--standalone", *addresses))
+    # Each flush makes a piece begin again, so a client that keeps flushing could prevent the change of mode.
+    await asyncio.wait([creation], timeout=FLUSHING_S_MAX)
+    scene.allows_flushes = False
+    await creation
+    scene.allows_flushes = True
     if addresses[0] in str(await ask(deployment.nodes[1].ip, "CAROUSEL", "STATUS")):
         deployment.shape = "standalone"
     else:

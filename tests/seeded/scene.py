@@ -47,6 +47,7 @@ class Scene(Round):
         self.disturbances = 0
         # A lone node whose log has failed may have lost writes, and so ends its sessions.
         self.keeps_sessions = True
+        self.allows_flushes = True
         self.burst_ends_s = 0.0
         self.burst_begins = asyncio.Event()
         self.stalls = dice.choice((MANY_SHORT_STALLS, MIXED_STALLS, MIXED_STALLS, FEW_LONG_STALLS))

@@ -248,6 +248,8 @@ def test_a_worker_that_leaves_at_once_does_not_take_its_offer(nodes, enter):
     for _ in range(30):
         await_blocking_keys(primary, 0)
         worker = enter("unsharded elsewhere")
+        # This opens the link.
+        assert worker.call("LLEN", "queue") == 0
         # The worker's node learns together that the queue was empty, and that it has a job now.
         with held(link.responses for link in links(PROXY, proxy, primary)):
             worker.send(["BLPOP", "queue", 0])

@@ -83,7 +83,7 @@ class ThroughProxy(Play):
             ours, theirs = map(accepted_proxy.without_negative_zero, (ours, theirs))
         if super().is_same(request, ours, theirs):
             return True
-        if request.name == "SCAN" and request.args[1].startswith(b"-") and theirs[0] == "-":
+        if request.name == "SCAN" and ours == ("*", []) and theirs[0] == "-" and request.args[1].startswith(b"-"):
             # A cursor beyond the last slot ends the scan before any primary has read the options.
             return True
         return accepted_proxy.why(request.name, accepted.shown(ours), accepted.shown(theirs)) is not None

@@ -131,11 +131,12 @@ def test_invalidations_reach_an_idle_connection_that_they_are_redirected_to(node
 
 
 def primary_of(cluster, channel):
-    """The node that accepts SPUBLISH for a channel, and the others."""
+    """The primary of a channel's slot, and the other nodes."""
 
     def accepts(node):
+        # Not SPUBLISH: its message reaches a replica after the reply, so a later subscriber there could get it.
         with Raw(node.port) as raw:
-            return raw.call("SPUBLISH", channel, "probe").startswith(b":")
+            return raw.call("EXISTS", channel).startswith(b":")
 
     (primary,) = filter(accepts, cluster.nodes)
     return primary, [node for node in cluster.nodes if node is not primary]

@@ -347,7 +347,7 @@ pub struct PackedIter<'a> {
 impl<'a> Iterator for PackedIter<'a> {
     type Item = Item<'a>;
 
-    #[inline]
+    #[inline(always)]
     fn next(&mut self) -> Option<Item<'a>> {
         self.left = self.left.checked_sub(1)?;
         let (item, taken) = read_item(self.rest);
@@ -395,7 +395,10 @@ fn item_len(bytes: &[u8]) -> Option<usize> {
 }
 
 /// The item at the start, and its bytes.
-#[inline]
+///
+/// This and the iterators above it are always inlined. An item that is returned through memory and then copied makes
+/// a search of a list three times slower.
+#[inline(always)]
 fn read_item(bytes: &[u8]) -> (Item<'_>, usize) {
     let taken = item_len(bytes).expect("a run of whole items");
     let integer = |value| Item::Integer(value, Decimal::new(value));

@@ -71,6 +71,7 @@ pub enum ListRefIter<'a> {
 impl<'a> Iterator for ListRefIter<'a> {
     type Item = Item<'a>;
 
+    #[inline(always)]
     fn next(&mut self) -> Option<Item<'a>> {
         match self {
             Self::Packed(items) => items.next(),

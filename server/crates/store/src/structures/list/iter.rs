@@ -26,12 +26,9 @@ impl<'a> ListIter<'a> {
 impl<'a> Iterator for ListIter<'a> {
     type Item = Item<'a>;
 
-    #[inline]
+    #[inline(always)]
     fn next(&mut self) -> Option<Item<'a>> {
-        loop {
-            if let Some(item) = self.items.next() {
-                return Some(item);
-            }
+        while self.items.len() == 0 {
             let list = self.list;
             let runs = list.groups.get(self.group)?.runs();
             self.run += 1;
@@ -43,6 +40,7 @@ impl<'a> Iterator for ListIter<'a> {
                 self.items = list.groups.get(self.group)?.runs()[0].items().iter();
             }
         }
+        self.items.next()
     }
 }
 

@@ -300,14 +300,9 @@ def episode(plan, make):
             form, option = plan.next()
             if form.name in ("EXEC", "DISCARD", "MULTI") and dice.random() < 0.95:
                 requests.append(Request(connection, [b"MULTI"], "MULTI"))
-                has_sought_script = False
                 for _ in range(dice.randrange(TRANSACTION_REQUESTS_MAX)):
                     inner = dice.choice(plan.forms)
                     made = request(connection, inner)
-                    # Carousel loads the script of an EVAL before the transaction runs.
-                    if has_sought_script and inner.name in ("EVAL", "EVAL_RO"):
-                        continue
-                    has_sought_script |= inner.name in ("EVALSHA", "EVALSHA_RO", "SCRIPT|EXISTS")
                     if inner.name not in NOT_IN_TRANSACTIONS and not accepted.ends_transaction(inner.name, made.args):
                         requests.append(made)
                 open_ended.discard(connection)

@@ -33,6 +33,17 @@ def test_a_pause_of_writes_lets_scripts_run_that_cannot_write(trio):
             assert (operator.call("CLIENT", "UNPAUSE"), client.reply()) == ("OK", 1)
 
 
+@pytest.mark.parametrize("shebang", ["", "#!lua\n", "#!lua flags=no-writes\n"], ids=["none", "no flags", "no writes"])
+def test_a_transaction_finds_a_script_only_after_its_eval(trio, lone, shebang):
+    for node in [lone, *trio.nodes]:
+        source = f"{shebang}return {node.port}"
+        digest = hashlib.sha1(source.encode()).hexdigest()
+        by_digest = ["EVALSHA", digest, 1, "queued"]
+        with Client(node.port) as client:
+            early, *later = client.pipeline(*multi(by_digest, ["EVAL", source, 1, "queued"], by_digest))[-1]
+        assert (early.text[:8], later) == ("NOSCRIPT", [node.port] * 2)
+
+
 def test_a_pause_caches_no_script_of_a_client_without_a_login(tmp_path, stop_servers):
     node = harness.carousel(tmp_path).start()
     with Client(node.port) as operator:

@@ -120,6 +120,11 @@ impl Script {
         self.0.flags.unwrap_or_default()
     }
 
+    /// The flags that a script with this source would have. It is not compiled, and a bad shebang declares none.
+    pub fn flags_of(source: &[u8]) -> Flags {
+        shebang_flags(source).ok().flatten().unwrap_or_default()
+    }
+
     /// Whether the source starts with `#!`. Without that, a script declares nothing, not even that it writes.
     #[inline]
     pub fn has_shebang(&self) -> bool {

@@ -65,11 +65,14 @@ pub(crate) fn cache(handle: &ShardHandle, source: &[u8]) {
 }
 
 /// Whether a command runs a script or a function that has the flag `no-writes`, or runs it read-only.
+///
+/// It adds no script to the cache: the command may have to wait for others, which must not find its script yet.
 pub(crate) fn is_read_only_script(handle: &ShardHandle, spec: &CommandSpec, argv: Argv<'_>) -> bool {
-    // Only a script with a shebang has flags, and finding one by its source takes a digest.
-    is_script(spec)
-        && (spec.id != CommandId::Eval || argv.get(1).starts_with(b"#!"))
-        && Program::find(handle, spec, argv).is_ok_and(|program| program.is_read_only)
+    match spec.id {
+        CommandId::Eval => Script::flags_of(argv.get(1)).contains(Flags::NO_WRITES),
+        CommandId::EvalRo => true,
+        _ => is_script(spec) && Program::find(handle, spec, argv).is_ok_and(|program| program.is_read_only),
+    }
 }
 
 impl Program {

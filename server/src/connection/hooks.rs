@@ -15,9 +15,9 @@ use super::serve::{Connection, Pause};
 use super::window::{Ahead, Window};
 use crate::execute::attempt::{Needs, admit};
 use crate::execute::observe::Observer;
-use crate::execute::script::is_read_only_script;
+use crate::execute::script::may_write_by_flags;
 use crate::execute::view;
-use crate::plan::{View, is_publish, is_write, may_write};
+use crate::plan::{View, is_publish, is_write};
 
 impl Connection {
     /// Records the time of the executed requests before `end` that are not timed yet.
@@ -170,9 +170,7 @@ impl Connection {
 
     /// Whether `CLIENT PAUSE WRITE` holds a command up.
     fn counts_as_write(&self, spec: &CommandSpec, argv: Argv<'_>) -> bool {
-        may_write(spec) && !is_read_only_script(&self.handle, spec, argv)
-            || is_publish(spec)
-            || spec.id == CommandId::PfCount
+        may_write_by_flags(&self.handle, spec, argv) || is_publish(spec) || spec.id == CommandId::PfCount
     }
 
     /// Ends a request whose reply begins at `mark`. `wanted` is the `CLIENT REPLY` mode from before it.

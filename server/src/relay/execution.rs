@@ -335,7 +335,7 @@ impl Execution {
             self.sources.get(&digest.into()).into_iter().for_each(|source| script::cache(handle, source));
         }
         let writes = commands_of(requests, self.next)
-            .any(|(spec, argv, _)| may_write(spec) && !script::is_read_only_script(handle, spec, argv));
+            .any(|(spec, argv, _)| script::may_write_by_flags(handle, spec, argv));
         let (options, write_quorum) =
             (requests.take_transaction(self.next), requests.write_quorum(self.next));
         let (request, start) = (requests.get(self.next), results.out.len());

@@ -8,8 +8,8 @@ use carousel_protocol::{ShardId, SlotId, key_slot};
 use carousel_shard::command::OwnedCommand;
 use carousel_shard::{LockRequest, Refusal};
 
-use crate::execute::script::is_read_only_script;
-use crate::plan::{is_script, is_write, may_write, uses_all_slots};
+use crate::execute::script::may_write_by_flags;
+use crate::plan::{is_script, is_write, uses_all_slots};
 use crate::worker::{ShardGuard, ShardHandle};
 
 /// Log space that every write reserves for results that are longer than its arguments. Longer results reserve their own.
@@ -206,7 +206,7 @@ impl Footprint {
                 this.has_scripts = true;
                 this.script_bytes += argv.parts().0.len();
             }
-            this.writes |= may_write(spec) && !is_read_only_script(handle, spec, argv);
+            this.writes |= may_write_by_flags(handle, spec, argv);
             if is_write(spec) {
                 this.need.add(handle, spec, argv);
                 this.fills |= filled_keys(spec, argv).next().is_some();

@@ -23,7 +23,7 @@ use carousel_shard::Refusal;
 use carousel_shard::command::{Caller, OwnedCommand};
 
 use self::host::Host;
-pub(crate) use self::program::{Program, cache, cached, is_read_only_script};
+pub(crate) use self::program::{Program, cache, cached, may_write_by_flags};
 use super::context::{Context, Keyspace, Restart};
 use super::coroutine::{Stack, Suspender};
 use super::observe::{Observer, seen};

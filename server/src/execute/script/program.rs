@@ -64,15 +64,15 @@ pub(crate) fn cache(handle: &ShardHandle, source: &[u8]) {
     let _ = SCRIPTS.with_borrow_mut(|scripts| scripts.by_source(&handle.node.scripts, source));
 }
 
-/// Whether a command runs a script or a function that has the flag `no-writes`, or runs it read-only.
+/// As [`may_write`], but false for a script or a function that has the flag `no-writes`.
 ///
 /// It adds no script to the cache: the command may have to wait for others, which must not find its script yet.
-pub(crate) fn is_read_only_script(handle: &ShardHandle, spec: &CommandSpec, argv: Argv<'_>) -> bool {
-    match spec.id {
+pub(crate) fn may_write_by_flags(handle: &ShardHandle, spec: &CommandSpec, argv: Argv<'_>) -> bool {
+    let has_no_writes = || match spec.id {
         CommandId::Eval => Script::flags_of(argv.get(1)).contains(Flags::NO_WRITES),
-        CommandId::EvalRo => true,
         _ => is_script(spec) && Program::find(handle, spec, argv).is_ok_and(|program| program.is_read_only),
-    }
+    };
+    may_write(spec) && !has_no_writes()
 }
 
 impl Program {

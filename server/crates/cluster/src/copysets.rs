@@ -141,8 +141,7 @@ pub fn choose(state: &ClusterState, smallest: Plan, sizes: &Sizes, room: &Room) 
 ///
 /// # Errors
 /// The node that has no room for any step.
-pub fn regroup(state: &ClusterState, sizes: &Sizes, room: &Room) -> Result<Choice, NodeId> {
-    let smallest = sized::rebalance(state, state.replicas, sizes);
+pub fn regroup(state: &ClusterState, smallest: Plan, sizes: &Sizes, room: &Room) -> Result<Choice, NodeId> {
     let is_better = |plan: &Plan| Scatter::after(state, plan) < Scatter::after(state, &smallest);
     let Some(whole) = grouped(state, sizes, u32::MAX).filter(is_better) else { return Ok(smallest.into()) };
     let joined = join_ranges(state, whole.clone(), sizes);
@@ -160,7 +159,7 @@ pub fn regroup(state: &ClusterState, sizes: &Sizes, room: &Room) -> Result<Choic
     Ok(Choice { plan, ..compared(state, &whole, &smallest, Outcome::Step { steps, tightest: need.node }) })
 }
 
-/// Few sets stay few.
+/// Joins short ranges of slots. A plan with few sets keeps them few.
 fn join_ranges(state: &ClusterState, plan: Plan, sizes: &Sizes) -> Plan {
     let is_grouped = Scatter::after(state, &plan).is_grouped(state);
     compact::join_ranges(state, plan, sizes, is_grouped)

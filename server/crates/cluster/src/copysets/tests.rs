@@ -127,7 +127,8 @@ impl Cluster {
     }
 
     fn regroup(&mut self, room: &Room) -> Choice {
-        let choice = regroup(&self.state, &self.sizes, room).unwrap();
+        let smallest = sized::rebalance(&self.state, self.state.replicas, &self.sizes);
+        let choice = regroup(&self.state, smallest, &self.sizes, room).unwrap();
         self.carry_out(&choice.plan);
         choice
     }
@@ -267,7 +268,8 @@ fn a_regrouping_takes_steps_that_fit_the_room_and_keep_the_shares() {
     cluster.check_balance();
 
     let full = Cluster::scattered(0, 12);
-    assert!(regroup(&full.state, &full.sizes, &full.room(0.0)).is_err());
+    let smallest = sized::rebalance(&full.state, full.state.replicas, &full.sizes);
+    assert!(regroup(&full.state, smallest, &full.sizes, &full.room(0.0)).is_err());
 }
 
 #[test]

@@ -24,14 +24,15 @@ pub fn initial_placement(members: &[PlacementMember], replicas: u8) -> Vec<SlotR
     let none = nodes.tally(&[]);
     let Some(quotas) = nodes.quotas(&none, replicas) else { return Vec::new() };
 
-    let order = nodes.ring_order(&ring);
-    if is_grouped(order.len(), quotas.replicas) {
+    let weighted = members.iter().filter(|member| member.weight > 0).count();
+    if is_grouped(weighted, quotas.replicas) {
         let order = Neighbours::new(&nodes, &[], quotas.replicas).order(None, Gaps::Closed);
         let pieces = lay_out(&nodes, replicas, |quotas| Arcs::in_order(&order, quotas));
         return runs(&pieces, &nodes, &ring);
     }
     // In a small cluster any two nodes share slots anyway. So an arc can have replicas on all nodes, which then share it in a
     // failover, and no further pair of failures takes slots down.
+    let order = nodes.ring_order(&ring);
     let others = order.len() - 1;
     let parts = if (quotas.replicas + 1..2 * quotas.replicas).contains(&order.len()) { others } else { 1 };
     let mut pieces = Vec::with_capacity(order.len() * parts);

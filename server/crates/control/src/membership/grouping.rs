@@ -79,7 +79,7 @@ impl Control {
                 &shares,
                 if shares.nodes.iter().all(is_kept) { Fill::All } else { Fill::Nobody },
             )?;
-            let choice = copysets::regroup(state, &stats.sizes, &stats.room_for_a_step(state));
+            let choice = copysets::regroup(state, shares, &stats.sizes, &stats.room_for_a_step(state));
             choice.map_err(|node| Misfit::NoRoomToRegroup { address: state.address_of(node) }.into())
         })
         .await

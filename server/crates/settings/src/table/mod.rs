@@ -445,7 +445,7 @@ pub const TABLE: &[SettingSpec] = &[
         .doc("The number under which clients reach `sentinel-tls-port`. 0 means the same."),
     live("redis-version", REDIS_VERSION, kinds::VERSION).doc(
         "The version of Redis that `INFO` and `HELLO` report: `7.4.0` or `7.2.4`. Clients choose features \
-         by it. The commands are the same.",
+         by it. The commands are the same. In a standalone cluster and on the proxy port, `HELLO` always reports `7.4.0`.",
     ),
     fixed("announce-shards", "no", yes_no!(shard_ports.is_on)).doc(
         "Give each shard its own port and list it in the slot map, so that cluster clients send each \

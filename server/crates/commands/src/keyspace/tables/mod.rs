@@ -7,14 +7,14 @@ mod lending;
 mod observed;
 mod sampled;
 pub(crate) mod strays;
+mod tracked;
 mod usage_data;
 
 use std::ops::ControlFlow;
 
 use carousel_protocol::{Database, ShardId, SlotId};
 use carousel_store::{
-    Compression, Defrag, EntryRef, KeyHasher, KeyRef, KeyTable, PrefetchDepth, ScanPosition, Scratch, Stamp,
-    Table,
+    Compression, Defrag, EntryRef, KeyHasher, KeyRef, KeyTable, PrefetchDepth, ScanPosition, Scratch, Table,
 };
 
 use self::compression::Compressing;
@@ -22,12 +22,11 @@ pub use self::compression::Drawn;
 pub use self::lending::Lent;
 use self::observed::Observed;
 pub use self::observed::{Changed, Prefix};
-use super::access::{Access, SaidUse, Tracking};
+use super::access::{Access, Tracking};
 use super::coordination::CoordinationWork;
 use super::databases::{DatabaseKeys, Databases, SlotKeys, WalkPosition, database_after};
 use super::dice::Dice;
 use super::estimates::Estimates;
-use super::evict::Order;
 use super::field_expiry::{self, FieldBudget};
 use super::key_counts::{Count, KeyCounts, UsedSlots};
 use super::local_slots::LocalSlots;
@@ -706,49 +705,6 @@ impl Tables {
         existed
     }
 
-    /// Notes that a key was written that nobody has looked for before.
-    #[cold]
-    fn note_written(&mut self, at: KeyAt, key: &[u8], existed: bool) {
-        self.note(at, key, |access, stamp| if existed { access.used(stamp) } else { access.made() });
-    }
-
-    /// Notes a read of a key that another copy has answered.
-    pub fn note_read_elsewhere(&mut self, at: KeyAt, key: &[u8]) {
-        if self.tracking() != Tracking::Off && self.table(at.slot, at.database).get(at.hash, key).is_some() {
-            self.note(at, key, Access::used);
-        }
-    }
-
-    /// Notes what somebody says of the use of a key, as far as such a thing is kept.
-    #[cold]
-    pub fn note_said(&mut self, at: KeyAt, key: &[u8], said: SaidUse) {
-        if self.tracking() != Tracking::Off {
-            self.note(at, key, |access, stamp| access.said(stamp, said));
-        }
-    }
-
-    fn note(&mut self, at: KeyAt, key: &[u8], note: impl FnOnce(&mut Access, Stamp) -> Stamp) {
-        let index = self.slots.index_of(at.slot);
-        let table = if at.database.is_main() {
-            &mut self.tables[index]
-        } else {
-            self.others.table_mut(index, at.database)
-        };
-        let before = table.used_bytes();
-        let access = &mut self.access;
-        table.get_noting(at.hash, key, |stamp| note(access, stamp));
-        self.table_bytes = self.table_bytes - before + table.used_bytes();
-    }
-
-    /// Notes that a key was made, if it was.
-    #[cold]
-    fn note_made(&mut self, at: KeyAt, key: &[u8]) {
-        let stamp = self.table(at.slot, at.database).stamp(at.hash, key);
-        if stamp == Some(Stamp::UNSET) {
-            self.note_written(at, key, false);
-        }
-    }
-
     /// Removes a key, with an effect if it was there; returns whether it was.
     pub fn remove(&mut self, at: KeyAt, key: &[u8], effects: &mut EffectSink) -> bool {
         self.note_write(at, key, false);
@@ -845,36 +801,6 @@ impl Tables {
         self.access.counts = counts_as_use;
     }
 
-    /// Somebody wants to know since when keys are idle: from now on that is kept wherever nothing else is. Until the first who
-    /// does, nobody pays for it.
-    pub fn keep_idle_times(&mut self, now_ms: u64) {
-        self.keeps_idle_times = true;
-        if self.tracking() == Tracking::Off {
-            self.set_tracking(Tracking::Off, now_ms);
-        }
-    }
-
-    /// Changes what is kept of the use of keys. Forgets what was noted where it would mean something else.
-    pub fn set_tracking(&mut self, tracking: Tracking, now_ms: u64) {
-        let tracking = match tracking {
-            Tracking::Off if self.keeps_idle_times => Tracking::Recency,
-            Tracking::Off | Tracking::Recency | Tracking::Frequency { .. } => tracking,
-        };
-        if self.access.set_tracking(tracking, now_ms) {
-            self.tables.iter_mut().for_each(Table::forget_stamps);
-            self.others.each_mut(Table::forget_stamps);
-            let mut bytes: usize = self.tables.iter().map(Table::used_bytes).sum();
-            self.others.each(|_, _, table| bytes += table.used_bytes());
-            self.table_bytes =
-                bytes + self.others.reserved().map(|(_, table)| table.used_bytes()).sum::<usize>();
-        }
-    }
-
-    /// Bytes per key for that, but for what arrays leave free.
-    pub(crate) fn stamp_bytes(&self) -> usize {
-        if self.tracking() == Tracking::Off { 0 } else { size_of::<Stamp>() }
-    }
-
     /// The most bytes that keys and tables may take: what makes more by itself need not be made.
     pub fn bytes_max(&self) -> usize {
         self.bytes_max
@@ -883,32 +809,6 @@ impl Tables {
     /// Changes [`Self::bytes_max`]; `None` is any number.
     pub fn set_bytes_max(&mut self, bytes_max: Option<usize>) {
         self.bytes_max = bytes_max.unwrap_or(usize::MAX);
-    }
-
-    /// What is kept of the use of keys.
-    pub fn tracking(&self) -> Tracking {
-        self.access.tracking()
-    }
-
-    /// Seconds since a key was used, and the counter of its uses, as far as they are kept; `None` where there is no key.
-    pub(crate) fn use_of(&self, at: KeyAt, key: &[u8]) -> Option<(u64, u8)> {
-        let stamp = self.table(at.slot, at.database).stamp(at.hash, key)?;
-        Some((self.access.idle_s(stamp), self.access.frequency(stamp)))
-    }
-
-    /// What a key takes along to another slot: the counter of its uses, where there is one. (Its last use is that move.)
-    pub fn use_to_take_along(&self, at: KeyAt, key: &[u8]) -> Option<SaidUse> {
-        let Tracking::Frequency { .. } = self.tracking() else { return None };
-        self.use_of(at, key).map(|(_, counter)| SaidUse::Frequency(counter))
-    }
-
-    /// How good it is to evict a key: the greater the better.
-    pub(super) fn worthlessness(&self, entry: &KeyRef<'_>, stamp: Stamp, order: Order) -> u64 {
-        match order {
-            Order::Random => 0,
-            Order::Use => self.access.worthlessness(stamp),
-            Order::Expiry => u64::MAX - entry.expire_at_ms().unwrap_or(u64::MAX),
-        }
     }
 
     /// Removes all keys of a slot and database, with an effect if there were any.

@@ -210,8 +210,17 @@ def cut(node, *others):
     """Nothing passes between the node and each of the others, as if their packets were dropped."""
     with ExitStack() as stack:
         for other in others:
-            for dialler, listener in ((node, other), (other, node)):
-                stack.enter_context(listener.relay.blocking(id_of(dialler)))
+            stack.enter_context(firewalled(other, node))
+            stack.enter_context(firewalled(node, other))
+        yield
+
+
+@contextmanager
+def firewalled(node, *others):
+    """The others cannot connect to the node, as behind a firewall. Its own connections to them work."""
+    with ExitStack() as stack:
+        for other in others:
+            stack.enter_context(node.relay.blocking(id_of(other)))
         yield
 
 

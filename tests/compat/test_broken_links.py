@@ -10,7 +10,7 @@ import healing
 import monitoring
 from harness import eventually
 from healing import assert_healed, assert_served, await_primaries, await_problem, dataset, write
-from peer_relay import REPLICATION, add_relays, cut, held, links
+from peer_relay import REPLICATION, add_relays, cut, firewalled, held, links
 from ports import Client, info, tags_at
 
 FLAPS = 5
@@ -114,6 +114,19 @@ def test_a_node_with_several_broken_links_is_blamed_alone(members):
         data = use_proxy_ports(others)
         await_problem(leader, victim, "link-broken")
         eventually("the others are ready", lambda: all(harness.readyz(node) == 200 for node in others))
+    assert_healed(nodes, data)
+
+
+@pytest.mark.parametrize("index", [0, 1], ids=["config leader", "follower"])
+def test_the_others_serve_all_keys_beside_a_node_that_they_cannot_connect_to(members, index):
+    nodes = members(3)
+    victim = nodes[index]
+    others = [node for node in nodes if node is not victim]
+    data = write(victim, dataset("before"))
+    with firewalled(victim, *others):
+        await_primaries(others[0], others)
+        data |= use_proxy_ports(others)
+        assert healing.status(others[0])["config_leader"] != victim.id
     assert_healed(nodes, data)
 
 

@@ -51,7 +51,9 @@ impl World {
     pub fn resign(&mut self, node: usize, successors: &[carousel_protocol::NodeId]) {
         if self.election.leader.is_some_and(|leader| leader.0 == node) {
             let successor = self.rng.pick(successors);
-            self.elect(self.node_of(successor).expect("only simulated nodes renew"));
+            if let Some(successor) = self.node_of(successor) {
+                self.elect(successor);
+            }
         }
     }
 

@@ -481,7 +481,7 @@ impl ConfigGroup {
         let voters: Vec<_> = self.voters().into_iter().filter(|voter| successors.contains(voter)).collect();
         if !voters.is_empty() {
             self.core.seat.defers_until.send_replace(std::time::Instant::now() + time);
-            self.core.seat.hand_over(&voters, "another voter reaches more members").await;
+            self.core.seat.hand_over(&voters, "another voter has better links").await;
         }
     }
 

@@ -185,6 +185,23 @@ impl Detector {
         self.nodes[&node].heard_ns.is_some_and(|heard_ns| step.now_ns < heard_ns + lease_ns(step.state, node))
     }
 
+    /// The members that this leader reaches, if none of them has renewed in time. They probably cannot reach the leader.
+    ///
+    /// Its heartbeats then keep them from electing another, while their leases end. One member alone could not be elected.
+    pub(super) fn locked_out(&self, me: NodeId, time_ns: u64, step: &Step<'_>) -> Vec<NodeId> {
+        let members = step.state.members.keys().copied();
+        let reached = members.filter(|node| *node != me && !step.unreachable.contains(node));
+        let are_silent = reached.clone().all(|node| time_ns >= self.deadline_ns(node, None, step));
+        if are_silent
+            && reached.clone().count() >= 2
+            && self.nodes.contains_key(&me)
+            && self.is_heard(me, step)
+        {
+            return reached.collect();
+        }
+        Vec::new()
+    }
+
     /// Proposes changes of the members' health, as of `confirmed_ns`, when this node was certainly the leader. An
     /// isolated leader hears nobody, and must not conclude that everybody else has failed.
     pub(super) fn judge(&mut self, term: u64, confirmed_ns: u64, step: &mut Step<'_>) {

@@ -45,6 +45,8 @@ impl Fitness {
         let missed = &condition.unreachable | &condition.acks.stalled;
         let is_better = step.state.supports(Feature::Healing)
             && condition.fault.is_none()
+            // A node that nobody reaches may still reach everybody.
+            && !step.unreachable.contains(&node)
             && missed.len() < step.unreachable.len()
             && step.unreachable.difference(&missed).any(is_cut_off);
         let before = self.reports.get(&node);

@@ -105,8 +105,9 @@ impl Leader {
         }
     }
 
-    pub(super) fn better_leaders(&self, me: NodeId) -> Vec<NodeId> {
-        self.detector.fitness.better_leaders(me)
+    pub(super) fn better_leaders(&self, me: NodeId, step: &Step<'_>) -> Vec<NodeId> {
+        let locked_out = self.detector.locked_out(me, self.confirmed_ns, step);
+        if locked_out.is_empty() { self.detector.fitness.better_leaders(me) } else { locked_out }
     }
 
     pub(super) fn health_answered(&mut self, node: NodeId) {

@@ -196,7 +196,7 @@ impl Controller {
             }
             (Event::LeaderConfirmed { term, is_confirmed }, Some(leader)) if leader.term() == term => {
                 leader.round_ended(is_confirmed, local, step);
-                let successors = leader.better_leaders(local.spec.id);
+                let successors = leader.better_leaders(local.spec.id, step);
                 if !successors.is_empty() && now_ns >= self.may_resign_ns {
                     self.may_resign_ns = now_ns + RESIGN_PAUSE_NS;
                     step.actions.push(Action::Resign { successors });

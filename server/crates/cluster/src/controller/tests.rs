@@ -6,7 +6,7 @@ use carousel_protocol::{Epoch, Position, Seq};
 
 use super::*;
 use crate::config::testing::{cluster_of_three, node, slot, spec};
-use crate::config::{MemberStatus, apply};
+use crate::config::{MemberStatus, PEER_VERSION, apply};
 
 /// The controller of node 3, which leads the config group, and the other two nodes as it sees them.
 struct Rig {
@@ -24,6 +24,8 @@ struct Rig {
     has_majority: bool,
     /// Until when node 1 may use its last lease.
     lease_until_ms: u64,
+    /// The successors of each resignation. The rig's leader stays in office.
+    resignations: Vec<Vec<NodeId>>,
 }
 
 fn local_node() -> LocalNode {
@@ -56,6 +58,7 @@ impl Rig {
             conditions: Default::default(),
             has_majority: true,
             lease_until_ms: 0,
+            resignations: Vec::new(),
         };
         rig.send(Event::Leadership(Some(Leadership { term: 1, predecessor_silent_since_ns: 0 })));
         rig.run(3_000);
@@ -87,6 +90,7 @@ impl Rig {
             Action::Answer { ticket: Ticket(1), grant: Some(grant) } => {
                 self.lease_until_ms = self.now_ms + u64::from(grant.lease_ms);
             }
+            Action::Resign { successors } => self.resignations.push(successors),
             Action::Seal { node: to, epoch, slots } => {
                 let copy = Some(Position { epoch: Epoch(1), seq: Seq(5) });
                 let reports = slots.iter().flat_map(|range| range.slots());
@@ -173,6 +177,42 @@ fn a_leader_without_a_majority_neither_grants_nor_suspects() {
     rig.running.remove(1);
     rig.run(5_000);
     assert_eq!((&rig.state, rig.lease_until_ms), (&before, lease_until_ms));
+}
+
+#[test]
+fn a_leader_resigns_if_it_reaches_the_others_and_none_reaches_it() {
+    let cases: [(&str, &[u8], &[u8], bool); 4] = [
+        ("none reaches it", &[3], &[], true),
+        ("one reaches it", &[2, 3], &[], false),
+        ("one is down, and the other cannot be elected alone", &[3], &[1], false),
+        ("it does not renew itself, as during a start", &[], &[], false),
+    ];
+    for (name, renewing, unreachable, resigns) in cases {
+        let mut rig = Rig::new(2);
+        rig.running.retain(|(n, _)| renewing.contains(n));
+        rig.send(Event::Unreachable(unreachable.iter().copied().map(node).collect()));
+        rig.run(590);
+        assert!(rig.resignations.is_empty(), "{name}");
+        rig.run(100);
+        let expected = if resigns { vec![vec![node(1), node(2)]] } else { Vec::new() };
+        assert_eq!(rig.resignations, expected, "{name}");
+    }
+}
+
+#[test]
+fn a_leader_does_not_resign_for_a_node_that_nobody_reaches() {
+    let mut rig = Rig::new(2);
+    rig.state.raised_peer_version = Some(PEER_VERSION);
+    rig.controller = Controller::new(Arc::new(rig.state.clone()));
+    rig.send(Event::Leadership(Some(Leadership { term: 2, predecessor_silent_since_ns: 0 })));
+    rig.send(Event::Unreachable([node(1)].into()));
+    rig.conditions[1].unreachable = [node(1)].into();
+    rig.conditions[2].unreachable = [node(1)].into();
+    rig.run(5_000);
+    assert!(rig.resignations.is_empty());
+    rig.conditions[1].unreachable.clear();
+    rig.run(2_000);
+    assert_eq!(rig.resignations, [[node(2)]]);
 }
 
 #[test]

@@ -72,7 +72,11 @@ impl Pipeline {
             let Some(Put { database, key, value, .. }) =
                 batch.as_put(index).filter(|_| is_about_value(&text))
             else {
-                let hint = if text.starts_with("OOM") { " Raise its maxmemory, or add nodes" } else { "" };
+                let hint = if text.starts_with("OOM") {
+                    " Raise its maxmemory, turn on compress-values, or add nodes"
+                } else {
+                    ""
+                };
                 bail!("the target refuses writes: {text}{hint}");
             };
             let lacked = match value {

@@ -23,7 +23,10 @@ pub(super) enum Refusal {
     Superseded,
     #[error("the standby has lost changes")]
     Diverged,
-    #[error("the standby is out of memory. Raise its maxmemory to that of the source plus 64 MiB")]
+    #[error(
+        "the standby is out of memory. Raise its maxmemory to that of the source plus 64 MiB. If the source compresses values, \
+         count them at their full size"
+    )]
     Full,
 }
 

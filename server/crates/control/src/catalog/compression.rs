@@ -156,7 +156,9 @@ pub(crate) async fn watch_remaining_values(view: Arc<NodeView>) {
             );
         }
         if situation.is_overruled() || situation != before {
-            update_notes(&view);
+            // A stalled disk must not stop the control thread, which reports that disk.
+            let view = view.clone();
+            let _ = tokio::task::spawn_blocking(move || update_notes(&view)).await;
         }
         before = situation;
     }

@@ -191,6 +191,7 @@ def test_slot_stats_answer_as_valkey_does():
         same_stats("SLOTSRANGE 15495 15495")
 
 
+@pytest.mark.plain
 @pytest.mark.parametrize("nodes, copies", [(3, 1), (5, 3)])
 def test_rebalance_by_memory_evens_out_skewed_sizes(nodes, copies):
     with harness.Cluster(proxy=True).create(nodes, "--replicas", copies, "--write-quorum", min(copies, 2)) as cluster:

@@ -48,6 +48,7 @@ def about_memory(notes):
     return [note for note in notes if re.search(r"memory|shard it|database shard|OOM", note)]
 
 
+@pytest.mark.plain
 @pytest.mark.parametrize("layout", LAYOUTS)
 @pytest.mark.parametrize("policy", ["allkeys-lru", "volatile-lru"])
 def test_a_full_cache_gets_no_note_on_its_memory(policy, layout):
@@ -70,6 +71,7 @@ def test_a_full_cache_gets_no_note_on_its_memory(policy, layout):
         eventually("the console has the figures of a full cache", console_shows_a_full_cache)
 
 
+@pytest.mark.plain
 @pytest.mark.parametrize("layout", LAYOUTS)
 def test_without_eviction_only_a_large_unsharded_database_is_told_to_shard(layout):
     with new_cluster("noeviction") as cluster:

@@ -71,6 +71,7 @@ def test_drifting_sizes_keep_the_promise_also_while_loading():
         eventually("it settles", lambda: resident_bytes(node) < 60 * MIB)
 
 
+@pytest.mark.plain
 @pytest.mark.parametrize("policy", ["noeviction", "volatile-lru", "allkeys-lru"])
 def test_status_says_when_writes_get_oom(policy):
     with limited(3, 16, policy) as nodes:
@@ -92,6 +93,7 @@ def test_large_writes_wait_for_the_eviction_of_small_keys():
                 assert number(node, "used_memory_dataset") < 18 * MIB
 
 
+@pytest.mark.plain
 @pytest.mark.parametrize("policy", ["volatile-lru", "allkeys-lru"])
 def test_one_database_takes_the_memory_of_an_idle_one(policy):
     with limited(3, 32, policy) as nodes:
@@ -171,6 +173,7 @@ def test_nothing_is_evicted_for_stale_copies(emptied, filled):
         assert keys_in(first, filled) == 6_000 and highest[away] < promised_bytes(128 * MIB, SHARDS)
 
 
+@pytest.mark.plain
 def test_a_node_that_returns_with_a_lower_limit_costs_only_the_difference():
     with limited(3, 64, "allkeys-lru") as nodes:
         first, _, away = healing.form(nodes, "--unsharded")
@@ -185,6 +188,7 @@ def test_a_node_that_returns_with_a_lower_limit_costs_only_the_difference():
         assert keys_in(first) > 4_800
 
 
+@pytest.mark.plain
 @pytest.mark.parametrize(
     ("policy", "options"),
     [
@@ -211,6 +215,7 @@ def test_a_full_cluster_replaces_a_node_by_an_equal_one_but_not_by_a_smaller(pol
         assert keys_in(first) >= keys * (1 if policy == "noeviction" else 0.85)
 
 
+@pytest.mark.plain
 def test_growth_and_draining_spread_unsharded_databases():
     with limited(5, 32, "noeviction") as nodes:
         first = healing.form(nodes[:4])[0]

@@ -387,6 +387,7 @@ def conversation_of(family, database):
             yield ways.Draw(command, PLAIN, [command], is_transaction=False)
 
 
+@pytest.mark.remote_reads
 @seeds
 def test_messages_and_invalidations_are_those_of_one_server(seed, ports, redis_8):
     family, kinds = Conversations(seed), set()

@@ -12,6 +12,8 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from itertools import zip_longest
 
+import pytest
+
 import harness
 from deployment import databases
 from harness import eventually
@@ -355,6 +357,7 @@ def assert_agree(ways, valkey):
     assert not found, "\n".join([f"differences from Valkey with GENERATED_SEED={SEED}:", *found])
 
 
+@pytest.mark.remote_reads
 def test_all_ports_answer_store_and_observe_alike(proxy_trio, valkey, tmp_path, stop_servers):
     lone = harness.carousel(tmp_path, shards=SHARDS).start()
     for nodes in ([valkey], [lone], proxy_trio.nodes):
@@ -362,6 +365,7 @@ def test_all_ports_answer_store_and_observe_alike(proxy_trio, valkey, tmp_path, 
     assert_agree(ways_into(proxy_trio, lone), valkey)
 
 
+@pytest.mark.remote_reads
 def test_the_client_port_of_a_standalone_cluster_answers_stores_and_observes_alike(tmp_path, stop_servers):
     # The other ways leave too few databases of the shared Valkey.
     valkey = harness.reference(tmp_path, harness.VALKEY).start()

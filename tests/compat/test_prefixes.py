@@ -269,6 +269,7 @@ def test_a_change_keeps_what_eviction_knows_of_a_key(tmp_path, policy, subcomman
             assert all(abs(int(one) - value) < value / 10 for one in found), found
 
 
+@pytest.mark.plain
 def test_a_small_full_cache_can_begin_if_it_may_evict(tmp_path):
     node = standalone(tmp_path, 2, settings=["--maxmemory", "32mb", "--maxmemory-policy", "allkeys-lru"]).nodes[0]
     fill = "for i = ARGV[1], ARGV[1] + 199 do redis.call('SET', 'page:' .. i, string.rep('x', 1000)) end"

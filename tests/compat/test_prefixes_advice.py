@@ -163,6 +163,7 @@ def test_the_advice_outlasts_a_failover_and_a_rolling_restart(tmp_path):
     assert "Do not shard all keys of database 0" in harness.try_admin(cluster.nodes[0], "doctor").stdout
 
 
+@pytest.mark.plain
 def test_a_short_watch_is_named_and_doctor_does_not_recommend_all_keys_after_it(tmp_path):
     cluster = standalone(tmp_path, settings=["--maxmemory", "64mb"])
     node = cluster.nodes[0]

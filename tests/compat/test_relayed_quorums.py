@@ -193,6 +193,7 @@ def test_strong_reads_at_a_copy_keep_the_order_of_a_pipeline():
         assert not is_read_at(replica, client), "the copy may lack a write that has been acknowledged"
 
 
+@pytest.mark.remote_reads
 @pytest.mark.parametrize("mode", ["unsharded", pytest.param("sharded", marks=pytest.mark.long)])
 def test_only_eventual_reads_go_on_without_the_primary(mode):
     with standalone() as (cluster, *_):

@@ -34,6 +34,7 @@ def await_rate(cluster, client, number):
     eventually(f"database {number} has requests", has_rate)
 
 
+@pytest.mark.plain
 def test_a_standalone_cluster_names_databases_in_moves_and_outages():
     with harness.Cluster().create(3, "--standalone") as cluster:
         primary = primary_of(cluster)

@@ -153,6 +153,7 @@ def test_it_is_imported_into_moved_backed_up_and_restored(trio, connect, tmp_pat
         harness.admin(node, "check", "--deep")
 
 
+@pytest.mark.plain
 def test_status_warns_before_a_database_fills_its_node():
     with harness.Cluster(settings=["--maxmemory", "40mb"], proxy=True).create(3, "--unsharded") as cluster:
         with Raw(cluster.nodes[0].proxy_port) as raw:

@@ -88,6 +88,8 @@ class Process:
         self.directory.mkdir(parents=True, exist_ok=True)
         self.log_path = self.directory.parent / f"{self.directory.name}.log"
         self.child = None
+        #: The port in `address`. With `tls-cluster yes`, that must be the TLS port.
+        self.member_port = port
         self.proxy_port = self.sentinel_port = self.replica_port = self.admin_port = None
 
     def __enter__(self):
@@ -99,7 +101,7 @@ class Process:
 
     @property
     def address(self):
-        return f"{HOST}:{self.port}"
+        return f"{HOST}:{self.member_port}"
 
     @property
     def admin_address(self):

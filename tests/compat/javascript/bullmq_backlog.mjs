@@ -1,5 +1,5 @@
 // Fills a BullMQ queue with default key names, and works on it while the caller changes the cluster. The arguments are the number of jobs, and
-// the number of order lines in each.
+// the number of order lines in each. With `resume` after them, the queue has those jobs already.
 //
 // Prints "filled" once they wait. From then on it runs a few at a time, and answers each line of input with "progress" once more have run.
 // At the end of the input it runs the rest at full speed, checks that none is lost, and prints their number.
@@ -25,7 +25,8 @@ const order = (number) => ({
 const log = (error) => console.error(error.message);
 const options = { connection: connect().on("error", log) };
 const queue = new Queue("jobs", options).on("error", log);
-for (let first = 0; first < count; first += BULK) {
+const missing = process.argv[4] === "resume" ? 0 : count;
+for (let first = 0; first < missing; first += BULK) {
     await queue.addBulk(Array.from({ length: Math.min(BULK, count - first) }, (_, n) => ({ name: "job", data: order(first + n) })));
 }
 

@@ -37,8 +37,10 @@ final class ScenarioHolder {
             default -> builder.addresses(nodes[0]);
         }
         if (System.getProperty("ca") != null) {
-            builder.tls(Support.trusting(System.getProperty("ca")))
-                .login(null, System.getProperty("password"))
+            builder.tls(Support.trusting(System.getProperty("ca")));
+        }
+        if (System.getProperty("password") != null) {
+            builder.login(null, System.getProperty("password"))
                 .sentinelLogin(null, System.getProperty("sentinelPassword"));
         }
         coordinator = builder.build();

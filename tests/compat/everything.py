@@ -1,7 +1,7 @@
 """Applications run through faults, a regrouping, a backup and its restore, with all features on.
 
-The build in CAROUSEL_BEFORE_DIR, which must be 0.5.0, grows the cluster to nine nodes. The test drops packets, so it needs
-a network namespace of its own. pytest collects this file only when it is named: `.ci/long everything`.
+The build in CAROUSEL_BEFORE_DIR, which must be 0.5.0, grows the cluster to nine nodes. The test drops packets, so it
+needs a network namespace of its own. pytest collects this file only when it is named: `.ci/long everything`.
 """
 
 import json
@@ -135,7 +135,7 @@ def upgrade(applications):
 
 
 def await_compression(cluster, share):
-    """Waits until this share of the copies of entries and jobs is compressed. Hashes that have just changed stay plain."""
+    """Waits until this share of the entries and jobs is compressed. Hashes that have just changed stay plain."""
 
     def count():
         return sum(int(info(node, "memory")["compressed_values"]) for node in cluster.nodes)

@@ -28,8 +28,11 @@ class Jobs:
         self.child = child
         self.pool = pool
 
+    def read(self):
+        return self.pool.submit(self.child.stdout.readline).result(PATIENCE_SECONDS).strip()
+
     def expect(self, line):
-        assert self.pool.submit(self.child.stdout.readline).result(PATIENCE_SECONDS).strip() == line
+        assert self.read() == line
 
     def await_progress(self):
         print("BullMQ goes on", file=self.child.stdin, flush=True)
@@ -38,7 +41,7 @@ class Jobs:
     def drain(self):
         """Returns how many jobs this worker has run. All must then be completed."""
         self.child.stdin.close()
-        line = self.pool.submit(self.child.stdout.readline).result(PATIENCE_SECONDS)
+        line = self.read()
         assert line.startswith("jobs "), line
         return int(line.split()[1])
 

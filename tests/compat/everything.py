@@ -16,7 +16,7 @@ import harness
 from applications import SPREAD_LEDGER, Applications, running_jobs
 from checked_cache import PREFIX, Cache
 from deployment import databases, primary_of
-from issuing import LEAF, Issuer
+from issuing import LEAF, Issuer, as_flags
 from ports import ask, info
 from test_replica_sets import doctor
 from upgrade import BEFORE, CURRENT, start
@@ -38,7 +38,7 @@ def tls_settings(directory):
     files = Issuer(directory)
     files.issue("ca")
     files.issue("node", "ca", (*LEAF, f"subjectAltName=IP:{harness.HOST}"))
-    words = [word if index % 2 else f"--{word}" for index, word in enumerate(files.settings("node", "ca"))]
+    words = as_flags(files.settings("node", "ca"))
     return [*words, "--tls-auth-clients", "no", "--tls-cluster", "yes"]
 
 

@@ -20,6 +20,11 @@ commonName = supplied
 """
 
 
+def as_flags(settings):
+    """Turns names and values, which alternate, into a node's arguments."""
+    return [word if index % 2 else f"--{word}" for index, word in enumerate(settings)]
+
+
 class Issuer:
     def __init__(self, directory):
         self.directory = directory

@@ -8,7 +8,7 @@ import pytest
 import redis
 
 import harness
-from issuing import CA, LEAF, Issuer
+from issuing import CA, LEAF, Issuer, as_flags
 from load import Load, connect
 from test_tls import ADMIN_PASSWORD, Nodes
 
@@ -28,7 +28,7 @@ class Shown:
 
     def __init__(self, files, own, trusted):
         settings = files.settings(own, trusted)
-        self.settings = [word if index % 2 else f"--{word}" for index, word in enumerate(settings)]
+        self.settings = as_flags(settings)
         self.cert, self.key, self.ca = settings[1::2]
         self.flags = ["--tls", "--cacert", self.ca, "--cert", self.cert, "--key", self.key]
 

@@ -18,7 +18,7 @@ from carousel_coordination import Coordinator, Unavailable
 from carousel_coordination.asyncio import Coordinator as AsyncCoordinator
 from client_relay import ClientRelay
 from holders import HERE, PACKAGES, VERSIONS, holding
-from issuing import LEAF, Issuer
+from issuing import LEAF, Issuer, as_flags
 
 ROOT = HERE.parents[1]
 TIMING = {"ttlMs": 600_000, "marginMs": 0}
@@ -91,7 +91,7 @@ def tls_node(directory):
     files = Issuer(directory)
     files.issue("ca")
     files.issue("node", "ca", (*LEAF, "subjectAltName=IP:127.0.0.1,DNS:other.test"))
-    settings = [word if index % 2 else f"--{word}" for index, word in enumerate(files.settings("node", "ca"))]
+    settings = as_flags(files.settings("node", "ca"))
     with harness.carousel(directory, settings=[*settings, "--tls-auth-clients", "no"], tls=True).start() as node:
         yield node, str(files.path("ca.crt"))
 
@@ -126,7 +126,7 @@ def test_the_packages_use_the_tls_passwords_and_database_of_the_client(topology,
     files = Issuer(tmp_path)
     files.issue("ca")
     files.issue("node", "ca", (*LEAF, "subjectAltName=IP:127.0.0.1,DNS:localhost"))
-    settings = [word if index % 2 else f"--{word}" for index, word in enumerate(files.settings("node", "ca"))]
+    settings = as_flags(files.settings("node", "ca"))
     settings += ["--tls-auth-clients", "no", "--sentinel-password", "other"]
     with harness.Cluster(settings=settings, tls=True, **{"sentinel-tls": topology == "sentinel"}) as cluster:
         cluster.create(3, *([] if topology == "cluster" else ["--standalone"]))

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 import pytest
 
 import harness
-from issuing import CA, LEAF, Issuer
+from issuing import CA, LEAF, Issuer, as_flags
 
 KEYS = [
     "EC:P-256",
@@ -120,7 +120,7 @@ class Server:
     def __init__(self, process, files):
         self.process, self.files, self.port = process, files, harness.free_port()
         settings = [*files.settings("usual", "usual"), "tls-port", str(self.port)]
-        process.argv += [word if index % 2 else f"--{word}" for index, word in enumerate(settings)]
+        process.argv += as_flags(settings)
 
     def configure(self, *settings):
         return harness.call(self.process.port, "CONFIG", "SET", *settings) == b"+OK\r\n"

@@ -255,15 +255,10 @@ impl<S: Storage> Journal<S> {
     /// The log has failed permanently, or too much waits for disk space. This shard must acknowledge nothing more.
     pub fn append(&mut self, records: &[Bytes], iteration: u64, promise: bool) -> Result<bool, AppendError> {
         self.check()?;
-        if self.backlog.is_empty() {
-            match records {
-                [] => {}
-                [one] => self.write(one)?,
-                several => self.write(&several.concat())?,
-            }
-        } else {
-            records.iter().for_each(|record| self.backlog.extend_from_slice(record));
-            self.limit_backlog()?;
+        if !self.backlog.is_empty() {
+            self.add_to_backlog(records)?;
+        } else if !records.is_empty() {
+            self.write(records)?;
         }
         let earlier = self.waiting.back().map(|waiting| waiting.0);
         let until = if !self.backlog.is_empty() {
@@ -296,22 +291,22 @@ impl<S: Storage> Journal<S> {
         wanted && self.log.position() > progress.synced()
     }
 
-    fn write(&mut self, records: &[u8]) -> Result<(), AppendError> {
+    fn write(&mut self, records: &[Bytes]) -> Result<(), AppendError> {
+        let record_bytes: usize = records.iter().map(Bytes::len).sum();
         // A primary's records cannot be refused. They may use the next checkpoint's space, but in steps too small to admit other writes.
-        let bytes = records.len() + LOG_START_BYTES;
+        let bytes = record_bytes + LOG_START_BYTES;
         let reserved = self.log.reserve_beside(bytes, self.leave_free).or_else(|error| match error {
             AppendError::NoSpace { .. } => self.log.reserve_only(bytes.max(FOR_REMOVALS_BYTES)),
             error => Err(error),
         });
-        match reserved.and_then(|()| self.log.append(records)) {
+        match reserved.and_then(|()| self.log.append_parts(records)) {
             Ok(_) => {
                 self.order_spare();
                 Ok(())
             }
             Err(AppendError::NoSpace { path }) => {
-                self.note_full(records.len(), &path);
-                self.backlog.extend_from_slice(records);
-                self.limit_backlog()
+                self.note_full(record_bytes, &path);
+                self.add_to_backlog(records)
             }
             Err(error) => {
                 let (AppendError::NoSpace { path }
@@ -323,7 +318,8 @@ impl<S: Storage> Journal<S> {
         }
     }
 
-    fn limit_backlog(&mut self) -> Result<(), AppendError> {
+    fn add_to_backlog(&mut self, records: &[Bytes]) -> Result<(), AppendError> {
+        records.iter().for_each(|part| self.backlog.extend_from_slice(part));
         if self.backlog.len() > BACKLOG_BYTES_MAX {
             self.failed = Some(self.log.dir().to_owned());
         }
@@ -358,7 +354,7 @@ impl<S: Storage> Journal<S> {
 
     fn write_backlog(&mut self) -> Result<(), AppendError> {
         let backlog = std::mem::take(&mut self.backlog);
-        self.write(&backlog)?;
+        self.write(&[backlog.into()])?;
         if !self.backlog.is_empty() {
             return Ok(());
         }

@@ -50,6 +50,9 @@ pub struct Asker {
 /// Memory that a turn leaves to the next one.
 pub(crate) const KEPT_BYTES: usize = 1 << 20;
 
+/// A received record of this length goes to the log from the buffer in which it has arrived.
+pub(crate) const UNCOPIED_BYTES_MIN: usize = 16 << 10;
+
 /// Records made, or received, since the last turn ended.
 #[derive(Default)]
 pub struct Turn {
@@ -67,7 +70,7 @@ pub struct Turn {
     pub(crate) tails: Vec<(usize, Seq, Range<usize>)>,
     /// Made in turns that are not durable yet.
     pub(crate) unsure: VecDeque<(u64, Vec<(usize, Seq)>)>,
-    /// Parts of `log` already frozen.
+    /// Records of this turn that come before those in `log`.
     pub(crate) frozen: Vec<Bytes>,
     /// Remote shards to dial.
     pub(crate) dial: Vec<(PeerIndex, NodeId, ShardId)>,
@@ -240,15 +243,28 @@ impl Turn {
         append_record(&mut self.log, &header, payload);
     }
 
+    /// Logs a primary's record. A long one is not copied if the earlier records are frozen.
+    #[inline]
+    pub(crate) fn log_received(&mut self, record: &Bytes) {
+        if record.len() >= UNCOPIED_BYTES_MIN && self.log.is_empty() {
+            self.frozen.push(record.clone());
+        } else {
+            self.log.extend_from_slice(record);
+        }
+    }
+
     /// Takes back the memory of a turn's records, when they are written, unless tails keep part of it.
     #[inline]
     pub fn recycle(&mut self, log: &mut Vec<Bytes>) {
         if self.log.capacity() == 0
             && let Some(Ok(mut buffer)) = log.pop().map(Bytes::try_into_mut)
-            && buffer.capacity() <= KEPT_BYTES
         {
             buffer.clear();
-            self.log = buffer.into();
+            // Only a vector tells the size of the whole allocation.
+            let buffer = Vec::from(buffer);
+            if buffer.capacity() <= KEPT_BYTES {
+                self.log = buffer;
+            }
         }
         log.clear();
     }

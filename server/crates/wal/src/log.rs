@@ -354,14 +354,28 @@ impl<S: Storage> Log<S> {
     ///
     /// After an error the log holds what it held before: nothing of `records` will be found in it.
     pub fn append(&mut self, records: &[u8]) -> Result<LogPosition, AppendError> {
+        self.append_parts(&[records])
+    }
+
+    /// As [`Self::append`], for records in several buffers. Each has whole records.
+    pub fn append_parts(&mut self, parts: &[impl AsRef<[u8]>]) -> Result<LogPosition, AppendError> {
         self.check()?;
         let write_end = write_end_record(self.salt, self.unsynced.progress.synced().0);
-        let needed = (records.len() + write_end.len()) as u64;
+        let mut needed = write_end.len() as u64;
+        let mut count = 0;
+        for part in parts {
+            needed += part.as_ref().len() as u64;
+            count += count_records(part.as_ref());
+        }
         if self.current.offset + needed <= self.current.capacity {
             let file = self.current.file.clone();
             let offset = self.current.offset;
-            self.write(&file, offset, &mut [IoSlice::new(records), IoSlice::new(&write_end)])?;
-            self.records += count_records(records);
+            if let [only] = parts {
+                self.write(&file, offset, &mut [IoSlice::new(only.as_ref()), IoSlice::new(&write_end)])?;
+            } else {
+                self.write(&file, offset, &mut slices_of(&[], parts, &write_end))?;
+            }
+            self.records += count;
             self.current.offset += needed;
             self.unsynced.wrote(offset..self.current.offset, self.current.end());
             return Ok(self.current.end());
@@ -375,13 +389,12 @@ impl<S: Storage> Log<S> {
             salt: self.salt,
         };
         let header = header.encode();
-        let parts = &mut [IoSlice::new(&header), IoSlice::new(records), IoSlice::new(&write_end)];
-        if let Err(error) = self.write(&next.file, 0, parts) {
+        if let Err(error) = self.write(&next.file, 0, &mut slices_of(&header, parts, &write_end)) {
             self.spare = Some(next);
             return Err(error);
         }
         self.sealed.push_back(SealedSegment { number: self.current.number, base: self.current.base });
-        self.records += count_records(records);
+        self.records += count;
         next.base = self.current.end();
         next.offset = SEGMENT_HEADER_BYTES as u64 + needed;
         self.current = next;
@@ -659,7 +672,7 @@ impl<S: Storage> Log<S> {
     fn write(&mut self, file: &S::File, offset: u64, parts: &mut [IoSlice<'_>]) -> Result<(), AppendError> {
         let mut rest = parts;
         let mut written = 0;
-        // A regular file takes all at once, but beyond 2 GiB, or where it runs full.
+        // A regular file takes all at once, unless that is more than 2 GiB or 1,024 parts, or the disk runs full.
         while rest.iter().any(|part| !part.is_empty()) {
             let error = match file.write_at(rest, offset + written) {
                 Ok(0) => io::ErrorKind::WriteZero.into(),
@@ -698,6 +711,14 @@ impl<S: Storage> Log<S> {
         }
         AppendError::Write { path, error }
     }
+}
+
+fn slices_of<'a>(header: &'a [u8], parts: &'a [impl AsRef<[u8]>], write_end: &'a [u8]) -> Vec<IoSlice<'a>> {
+    let mut slices = Vec::with_capacity(parts.len() + 2);
+    slices.push(IoSlice::new(header));
+    slices.extend(parts.iter().map(|part| IoSlice::new(part.as_ref())));
+    slices.push(IoSlice::new(write_end));
+    slices
 }
 
 /// Why a log could not be closed cleanly.

@@ -13,6 +13,7 @@ use crate::fixture::{LINK, SHARDS, SLOT, cluster_of};
 use crate::limits::FLUSH_WINDOW;
 use crate::slot::Serve;
 use crate::testing::{NOW, one_of_shards, request, room, run, try_run};
+use crate::turn::UNCOPIED_BYTES_MIN;
 use crate::{Consistency, MemoryRules, Refusal, Shard};
 
 const NODES: [NodeId; 2] = [NodeId([1; 20]), NodeId([2; 20])];
@@ -306,4 +307,23 @@ fn changes_of_the_sets_of_an_idle_shard_leave_no_growing_tails() {
     let early = bytes_after(40);
     let late = bytes_after(400);
     assert!(late <= 2 * early, "{early} bytes have become {late}");
+}
+
+#[test]
+fn a_replica_logs_long_records_in_order_and_from_the_buffer_of_its_link() {
+    let mut pair = Pair::new();
+    let mut made = Vec::new();
+    let mut sent = Vec::new();
+    for bytes in [1, UNCOPIED_BYTES_MIN, UNCOPIED_BYTES_MIN, 1] {
+        assert_eq!(run(&mut pair.primary, &format!("SET {TAG} {}", "v".repeat(bytes))), "+OK|");
+        let output = pair.primary.end_turn();
+        made.extend(output.log.concat());
+        sent.extend(output.to_replicas.into_iter().flat_map(|(_, bytes)| bytes));
+    }
+    let input = sent.as_ptr_range();
+    pair.replica.peers().from_primary(LINK, sent.into()).unwrap();
+    let logged = pair.replica.end_turn().log;
+    assert!(logged.concat() == made);
+    let are_uncopied: Vec<_> = logged.iter().map(|part| input.contains(&part.as_ptr())).collect();
+    assert_eq!(are_uncopied, [false, true, true, false]);
 }

@@ -229,7 +229,7 @@ impl Replica {
             replication.history.begin(header.epoch, header.seq);
         }
         if config.options.log {
-            turn.log.extend_from_slice(&record);
+            turn.log_received(&record);
         }
         self.live_records += u64::from(replication.has_caught_up && !begins);
         self.recent.push(&record, config.options.limits.tail_bytes);

@@ -19,7 +19,7 @@ use crate::replication::replica_read::{probe_answered, replica_read_quorum};
 use crate::replication::set_aside::{is_from_before, keys_as_commands};
 use crate::slot::{LinkId, Serve};
 use crate::transfer::target::transfer_began;
-use crate::turn::Asker;
+use crate::turn::{Asker, UNCOPIED_BYTES_MIN};
 use crate::view::{Control, Peers, Upkeep};
 use crate::{Consistency, Refusal, Request, Shard, too_few_copies};
 
@@ -186,7 +186,10 @@ impl Shard {
                 if total != record.len() || !well_formed(header.kind, payload) {
                     return Err(MessageError::Malformed(2));
                 }
-                let Self { replica, config, slots, turn, .. } = self;
+                let Self { primary, replica, config, slots, turn, .. } = self;
+                if record.len() >= UNCOPIED_BYTES_MIN {
+                    primary.freeze_log(config, slots, turn);
+                }
                 replica.record_arrived(config, slots, turn, link, header, record);
             }
             ToReplica::Commit { slot, epoch, seq } => {

@@ -85,3 +85,18 @@ fn read(storage: &MemoryStorage, last_end: LastEnd) -> Result<(LogReport, Vec<u6
 }
 
 use crate::storage::Storage;
+
+#[test]
+fn an_append_in_parts_keeps_their_order_within_a_segment_and_in_a_new_one() {
+    let storage = MemoryStorage::new(1);
+    let mut log = create(&storage);
+    for first in (1..=60).step_by(6) {
+        let parts = [record(first), records(first + 1..first + 5), record(first + 5)];
+        log.append_parts(&parts).unwrap();
+    }
+    assert_eq!(log.records(), 60);
+    assert!(log.position().0 > 3 * OPTIONS.segment_bytes);
+    drop(log);
+    let (_, _, seen) = open(&storage, LastEnd::SameBoot).unwrap();
+    assert_eq!(seen, Vec::from_iter(1..=60));
+}

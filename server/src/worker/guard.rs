@@ -254,14 +254,17 @@ impl ShardHandle {
 
     /// Enters a shard to log or replicate. Fails, also for this thread's shard, if it is busy, [frozen](super::Frozen) or closed.
     pub(super) fn try_enter_for_io(&self, shard: ShardId) -> Option<ShardGuard<'_>> {
-        if !self.busy_shards.attempt(shard, |patience| self.states.try_take(shard, patience)) {
+        let take = |patience| self.states.holds(shard) || self.states.try_take(shard, patience);
+        if !self.busy_shards.attempt(shard, take) {
             return None;
         }
-        Some(self.enter(shard)).filter(|shard| {
-            shard.posted().freezes.load(Ordering::SeqCst) == 0
-                && !shard.posted().is_on_duty.load(Ordering::SeqCst)
-                && shard.phase != Phase::Closed
-        })
+        let posted = self.states.posted(shard);
+        let is_frozen = posted.freezes.load(Ordering::SeqCst) > 0 || posted.is_on_duty.load(Ordering::SeqCst);
+        if is_frozen {
+            return None;
+        }
+        let shard = self.enter(shard);
+        if shard.phase == Phase::Closed { None } else { Some(shard) }
     }
 
     /// Enters this thread's shard at a moment when no table is lent.

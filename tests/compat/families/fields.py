@@ -67,8 +67,8 @@ class FieldExpiry(Family):
         return [b"%d" % count, *(part for _ in range(count) for part in (self.field(), self.value()))]
 
     def normalised(self, request, reply):
-        if request.name == "HSCAN" and b"".join(request.args[2:3]).startswith(b"-"):
-            # Carousel accepts a negative cursor, as Redis 7 does. Redis 8 refuses it.
+        if request.name == "HSCAN" and b"".join(request.args[2:3]).startswith((b"-", b" ")):
+            # Carousel accepts a negative cursor and refuses a leading space, as Redis 7.0 does. Redis 8 does the opposite.
             return ("+", b"not compared")
         if request.name not in TIMES:
             return reply

@@ -68,7 +68,7 @@ class FieldExpiry(Family):
 
     def normalised(self, request, reply):
         if request.name == "HSCAN" and b"".join(request.args[2:3]).startswith((b"-", b" ")):
-            # Carousel accepts a negative cursor and refuses a leading space, as Redis 7.0 does. Redis 8 does the opposite.
+            # Like Redis 7.0 and unlike Redis 8, Carousel accepts a negative cursor and refuses a leading space.
             return ("+", b"not compared")
         if request.name not in TIMES:
             return reply

@@ -122,7 +122,9 @@ def test_a_full_node_survives_a_change_of_every_key_and_a_restart(tmp_path, stor
         assert memory(node) < 1.05 * before
         digest = ask(node.port, "DEBUG", "DIGEST")
         node.kill()
-        node.start()
+        node.spawn()
+        # At full size, the start compresses more than 1 GB.
+        eventually("the node has loaded its data", node.answers, PATIENCE_S)
         assert memory(node) < 1.05 * before
     assert highest[node] < promised_bytes(MAXMEMORY, 3)
     assert len(digest) == 40 and ask(node.port, "DEBUG", "DIGEST") == digest

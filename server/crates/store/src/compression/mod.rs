@@ -22,6 +22,9 @@ use self::training::{Outcome, Training};
 /// The lengths of the values that are compressed. A shorter one gains too little, and a longer one takes too long to expand.
 const VALUE_BYTES: RangeInclusive<usize> = 128..=128 << 10;
 
+/// A plain value is at most this many times as large as its compressed form, which is padded if need be.
+pub(crate) const RATIO_MAX: usize = 8;
+
 /// The most memory of a big hash that is compressed. With their overhead, fields of 128 KiB fit unless they are very short.
 const TABLE_BYTES_MAX: usize = 192 << 10;
 

@@ -85,6 +85,18 @@ fn a_dictionary_grows_for_many_templates_that_come_mixed() {
 }
 
 #[test]
+fn a_dictionary_does_not_grow_for_frames_that_are_padded_anyway() {
+    let mut keys = Keys::new();
+    let template = letters(1, 1000);
+    for number in 0..100_000_u64 {
+        let one_of_few = letters(!(keys.hasher.hash(&number.to_le_bytes()) % 100), 80);
+        keys.set(&number.to_string(), &[&template[..], &one_of_few].concat());
+    }
+    let dictionary_bytes = keys.compressor.dictionary_bytes();
+    assert!((64 << 10..256 << 10).contains(&dictionary_bytes), "{dictionary_bytes}");
+}
+
+#[test]
 fn the_dictionary_keeps_up_with_templates_that_come_one_after_the_other() {
     let mut keys = Keys::new();
     for template in 0..20 {

@@ -6,6 +6,7 @@
 //! Between trials the shard watches its ratio. When that falls, a short trial makes a small candidate. When many values have passed,
 //! or the shard has doubled, a trial also makes a large one. That helps data with many templates, which a start loads mixed.
 
+use super::RATIO_MAX;
 use super::codec::Encoder;
 
 /// The sizes of a dictionary's content.
@@ -175,6 +176,11 @@ fn largest_content_bytes(outcome: Outcome<'_>) -> usize {
     large.unwrap_or(SMALL_CONTENT_BYTES)
 }
 
+/// What a frame takes in memory. A dictionary that shortens it further gains nothing.
+fn padded(frame_bytes: usize, value: &[u8]) -> usize {
+    frame_bytes.max(value.len() / RATIO_MAX)
+}
+
 fn doubled(bytes: usize, times: u32) -> usize {
     bytes << times.min(DOUBLINGS_MAX)
 }
@@ -191,7 +197,7 @@ impl Window {
     fn add(&mut self, outcome: Outcome<'_>) {
         self.values += 1;
         self.value_bytes += outcome.value.len();
-        self.frame_bytes += outcome.frame_bytes;
+        self.frame_bytes += padded(outcome.frame_bytes, outcome.value);
     }
 
     fn is_complete(&self, bytes: usize) -> bool {
@@ -265,7 +271,8 @@ impl Comparison {
     fn add(&mut self, outcome: Outcome<'_>) {
         self.window.add(outcome);
         for candidate in &mut self.candidates {
-            candidate.frame_bytes += candidate.encoder.compress(outcome.value, &mut self.frame).len();
+            let frame = candidate.encoder.compress(outcome.value, &mut self.frame);
+            candidate.frame_bytes += padded(frame.len(), outcome.value);
         }
     }
 

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use carousel_extensions::json;
 
 use super::{Entry, EntryRef, Form, NewValue, Shape, allocate, pack, write_expiry, write_header};
-use crate::compression::{Compression, Compressor, Dictionary, Frame};
+use crate::compression::{Compression, Compressor, Dictionary, Frame, RATIO_MAX};
 use crate::structures::collection::{Big, HashRef, Type, Value};
 use crate::{HashFields, KeyHasher, SEGMENT_ENTRIES_MAX, Table};
 
@@ -38,8 +38,6 @@ const TABLE_BYTES_AT: usize = DICTIONARY_AT + size_of::<*const Dictionary>();
 
 /// No frame begins with this byte, because it has a bit that zstd reserves.
 const PADDING: u8 = 0xff;
-/// A plain value is at most this many times as large as its compressed form.
-const RATIO_MAX: usize = 8;
 /// Compression must save this part of an entry.
 const SAVED_PART_MIN: usize = 8;
 

@@ -197,6 +197,29 @@ def test_a_cursor_of_a_lone_node_misses_no_key_of_a_mixed_database(tmp_path):
     assert set(found) >= names
 
 
+def test_no_node_joins_a_new_standalone_cluster_whose_change_has_not_ended(tmp_path, monkeypatch):
+    # A release build ignores this, and waits for 60 s.
+    monkeypatch.setenv("CAROUSEL_PLANTED_STALL_SECONDS", "3")
+    lone, *others = (harness.carousel(tmp_path, shards=3).start() for _ in range(3))
+    addresses = [node.address for node in others]
+    with Client(lone.port) as client, Client(lone.port) as flusher:
+        for first in range(0, KEYS, 200):
+            assert set(client.pipeline(*(["SET", f"key:{n}", VALUE] for n in range(first, first + 200)))) == {"OK"}
+        assert flusher.call("SELECT", 1) == "OK"
+        # Each flush makes the copy begin again. With a batch ahead, the node never waits for this process.
+        flushes = [["FLUSHDB"]] * 100
+        flusher.send(*flushes)
+        with Program(tmp_path, lone, "create", "--standalone", lone.address, *addresses) as command:
+            while command.child.poll() is None:
+                assert set(flusher.pipeline(*flushes)) == {"OK"}
+            assert command.child.returncode == 1 and "is its only member" in command.output()
+        assert client.call("MSET", EARLY, 1, "other", 2) == "OK"
+        admin(lone, "mode", "standalone")
+        admin(lone, "add-node", "--rebalance", "--wait", *addresses)
+        assert client.call("MGET", EARLY, "other") == ["1", "2"]
+    assert ask(others[1].port, "DBSIZE") == KEYS + 2
+
+
 def test_a_script_of_another_database_waits_for_the_pauses(tmp_path):
     node = standalone(tmp_path, 2, keys=600).nodes[0]
     script = ["EVAL", "redis.call('SELECT', 0) return redis.call('INCR', KEYS[1])", 1, "count"]

@@ -228,6 +228,8 @@ class NodeCommands(Trials):
 
     async def trial(self) -> bool:
         command = self.scene.dice.choice((["FLUSHDB"], ["FLUSHDB"], ["DBSIZE"], ["KEYS", "*"], ["SCAN", "0"]))
+        if command == ["FLUSHDB"] and not self.scene.allows_flushes:
+            return False
         with ExitStack() as stack:
             endpoints = [StrictEndpoint(node.ip, PORT, self.DATABASE) for node in self.scene.deployment.nodes]
             connections = [stack.enter_context(endpoint.connection()) for endpoint in endpoints]

@@ -125,10 +125,9 @@ impl Control {
         };
         let numbers = (0..self.view.settings().databases).collect();
         let wanted = WantedModes { numbers, is_unsharded: true, ..WantedModes::default() };
-        let unsharded = match (mode, holder) {
+        match (mode, holder) {
             (Mode::Sharded, _) => {
                 self.found(command_for(nodes), nodes, holder.is_some(), &not_spread).await?;
-                Ok(())
             }
             // No key has to move, so requests simply wait until the cluster is ready for them.
             (Mode::Standalone, None) => {
@@ -138,7 +137,6 @@ impl Control {
                 let databases = self.view.settings().databases;
                 let command = ConfigCommand::CreateStandalone { create, databases, revision };
                 self.found(command, nodes, false, &not_spread).await?;
-                Ok(())
             }
             // A cluster of one member serves its clients as a lone node does, so the others join after the change.
             (Mode::Standalone, Some(holder)) => {
@@ -149,6 +147,10 @@ impl Control {
                 let unsharded =
                     Box::pin(self.change_modes((&wanted, &carousel_protocol::prefixes::Rule::NONE), options))
                         .await;
+                unsharded.map_err(|why| FoundingError::StillSharded {
+                    address: holder.address.clone(),
+                    why: why.without_code(),
+                })?;
                 for node in nodes.iter().filter(|node| node.spec.id != self.me) {
                     let added = Box::pin(self.add_member(node.address.clone())).await;
                     added.map_err(|why| FoundingError::NotAdded {
@@ -156,9 +158,8 @@ impl Control {
                         why: why.without_code(),
                     })?;
                 }
-                unsharded
             }
-        };
+        }
         let state = self.cluster()?;
         let mut notes = notes(&state);
         if let Some(holder) = holder.filter(|_| nodes.len() > 1) {
@@ -171,7 +172,6 @@ impl Control {
                 holder.address
             ));
         }
-        unsharded.map_err(|why| FoundingError::StillSharded { why: why.without_code() })?;
         let nodes = self.node_statuses(&state, &BTreeMap::new());
         Ok(Created { cluster_id: cluster_id.to_string(), nodes, replicas, write_quorum, notes })
     }

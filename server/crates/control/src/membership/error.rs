@@ -66,9 +66,10 @@ pub(crate) enum FoundingError {
     #[error("the node that is asked to create a cluster must be one of its nodes: name it too")]
     NotNamed,
     #[error(
-        "the cluster was created, but its databases may still be sharded; run 'cluster-admin mode standalone'. The cause: {why}"
+        "the cluster was created, but its databases may still be sharded. So {address} is its only member, and serves its \
+         clients as before. Run 'cluster-admin mode standalone' on it, and then 'add-node --rebalance' with the other nodes. The cause: {why}"
     )]
-    StillSharded { why: String },
+    StillSharded { address: String, why: String },
     #[error(
         "the cluster was created, but {address} has not joined it. Run 'cluster-admin add-node' for each node that 'status' \
          lacks, and then 'rebalance'. The cause: {why}"

@@ -254,8 +254,7 @@ impl ShardHandle {
 
     /// Enters a shard to log or replicate. Fails, also for this thread's shard, if it is busy, [frozen](super::Frozen) or closed.
     pub(super) fn try_enter_for_io(&self, shard: ShardId) -> Option<ShardGuard<'_>> {
-        let take = |patience| self.states.holds(shard) || self.states.try_take(shard, patience);
-        if !self.busy_shards.attempt(shard, take) {
+        if !self.busy_shards.attempt(shard, |patience| self.states.try_take(shard, patience)) {
             return None;
         }
         let posted = self.states.posted(shard);

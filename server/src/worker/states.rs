@@ -223,10 +223,13 @@ impl States {
     }
 
     /// Takes a shard's mutex if it becomes free within a few microseconds plus `patience`.
+    #[inline]
     pub(super) fn try_take(&self, shard: ShardId, patience: Duration) -> bool {
-        if self.holds(shard) {
-            return true;
-        }
+        self.holds(shard) || self.try_change_to(shard, patience)
+    }
+
+    /// Releases the mutex that this thread holds, and tries to take another.
+    fn try_change_to(&self, shard: ShardId, patience: Duration) -> bool {
         self.release();
         point();
         let mutex = &self.shared.guarded[shard.index()].mutex;

@@ -15,6 +15,8 @@ from ports import Client, Error, ask
 
 CONNECTIONS_MAX = 30
 THREADS_MAX = 60
+# A node that is slow with a long pipeline of heartbeats looks like a partial outage, which takes more connections.
+FULL_SIZE = [pytest.mark.long, pytest.mark.alone]
 
 
 class Crowd:
@@ -95,8 +97,8 @@ def put_all(node, watches, value):
     [
         (200, 50, "primary", harness.SHORT_LEASE_MS),
         # The longer lease lets the heartbeats stall.
-        pytest.param(10_000, 2_000, "primary", 5_000, marks=pytest.mark.long),
-        pytest.param(10_000, 2_000, "replica", 5_000, marks=pytest.mark.long),
+        pytest.param(10_000, 2_000, "primary", 5_000, marks=FULL_SIZE),
+        pytest.param(10_000, 2_000, "replica", 5_000, marks=FULL_SIZE),
     ],
 )
 def test_watches_and_waiters_share_few_connections_through_a_failover(watches, waiters, first, lease_ms):

@@ -111,6 +111,8 @@ pub enum Feature {
     SharedPrefixUses,
     /// The learners of a large cluster keep their config leader with one heartbeat a second.
     SparseHeartbeats,
+    /// Messages that are sent again say so, and a node that has restarted meanwhile drops them.
+    RepeatedMessages,
 }
 
 impl Feature {
@@ -154,7 +156,7 @@ impl Feature {
             Self::SharedWaits | Self::SessionOwners => 10,
             Self::GuardedScripts | Self::ShardingCosts => 10,
             Self::Courses | Self::SharedPrefixUses => 10,
-            Self::SparseHeartbeats => 10,
+            Self::SparseHeartbeats | Self::RepeatedMessages => 10,
         }
     }
 
@@ -205,6 +207,7 @@ impl Feature {
             Self::Courses => "Changes of rule in both directions",
             Self::SharedPrefixUses => "Shared uses of prefixes",
             Self::SparseHeartbeats => "Sparse heartbeats",
+            Self::RepeatedMessages => "Marks on repeated messages",
             Self::Undrain => "Hand-overs to a drained node",
             Self::MessagesOnLinks => "Batches of messages between shards",
             Self::NoFlush => "Sessions with NOFLUSH",

@@ -1,5 +1,6 @@
 """In a standalone cluster, messages keep the order of their requests, and scripts count all subscribers."""
 
+import signal
 from contextlib import ExitStack, contextmanager
 
 import pytest
@@ -126,6 +127,51 @@ def test_a_transactions_message_arrives_once_although_its_primary_dies(connect, 
         writer.pipeline(*transaction("news", "fourth"))
         assert payloads(subscribers[0], 1) == ["fourth"]
         assert payloads(subscribers[1], 3) == ["second", "third", "fourth"]
+
+
+def restart_and_subscribe(node, subscribe):
+    node.kill()
+    node.start()
+    return subscribe([node], "news")[0]
+
+
+def test_a_batch_that_is_sent_again_does_not_reach_the_subscribers_of_a_restarted_node(connect, subscribe):
+    with standalone() as cluster:
+        primary, _, far = primary_first(cluster)
+        [subscriber], writer = subscribe([far], "news"), connect(primary)
+        assert writer.call("PUBLISH", "news", "first") == 1
+        to_far = links(PROXY, primary, far)
+        for link in to_far:
+            link.responses.hold()
+        writer.send(["PUBLISH", "news", "unconfirmed"])
+        assert payloads(subscriber, 2) == ["first", "unconfirmed"]
+        # So it cannot repeat the batch before there is a subscriber.
+        primary.suspend()
+        subscriber = restart_and_subscribe(far, subscribe)
+        for link in to_far:
+            link.break_at_dialler()
+        primary.child.send_signal(signal.SIGCONT)
+        writer.reply()
+        eventually("a message arrives", lambda: writer.call("PUBLISH", "news", "new") or subscriber.has_input())
+        assert payloads(subscriber, 1) == ["new"]
+
+
+def test_the_message_of_a_settled_transaction_does_not_reach_the_subscribers_of_a_restarted_node(connect, subscribe):
+    with standalone() as cluster:
+        primary, near, far = primary_first(cluster)
+        [subscriber], writer = subscribe([far], "news"), connect(near)
+        writer.pipeline(*transaction("news", "first"))
+        to_primary = links(PROXY, near, primary)
+        for link in to_primary:
+            link.responses.hold()
+        writer.send(*transaction("news", "unconfirmed"))
+        assert payloads(subscriber, 2) == ["first", "unconfirmed"]
+        subscriber = restart_and_subscribe(far, subscribe)
+        for link in to_primary:
+            link.break_at_dialler()
+        assert writer.replies(4)[3] == [2, 1]
+        eventually("a message arrives", lambda: writer.call("PUBLISH", "news", "new") or subscriber.has_input())
+        assert payloads(subscriber, 1) == ["new"]
 
 
 def test_the_messages_of_commits_reach_a_node_that_was_up_but_out_of_reach(connect, subscribe):

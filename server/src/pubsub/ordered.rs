@@ -6,7 +6,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use carousel_node::clients::pubsub::PublicationId;
+use carousel_node::clients::pubsub::{MapVersion, PublicationId, Sending};
 use carousel_protocol::SlotId;
 use carousel_relay::Requests;
 use carousel_runtime::current;
@@ -39,16 +39,18 @@ impl Router {
             if let Ok(waits) = waits.await
                 && self.handle.released_since(&waits, &mut Some(since)).await.is_ok()
             {
-                self.send_to_all(Publisher::Transaction(id), &commands, done);
+                self.send_to_all(Publisher::Transaction(Sending { id, first_sent: None }), &commands, done);
             }
         }
     }
 
     /// Sends the messages of an encoded request whose reply is from a receipt. Its primary may have failed before it sent them.
+    /// The request has not left this node before the version `first_sent`.
     pub(crate) fn publish_again(
         self: &Rc<Self>,
         request: &[u8],
         reply: &[u8],
+        first_sent: Option<MapVersion>,
     ) -> Option<oneshot::Receiver<usize>> {
         let mut requests = Requests::decode(request.into());
         let options = requests.take_options(0);
@@ -63,7 +65,7 @@ impl Router {
         commands.retain(|command| is_publish(command.spec));
         let (done, delivered) = oneshot::channel();
         let id = PublicationId { origin, slot: request.slot, number };
-        self.send_to_all(Publisher::Transaction(Some(id)), &commands, done);
+        self.send_to_all(Publisher::Transaction(Sending { id: Some(id), first_sent }), &commands, done);
         Some(delivered)
     }
 }

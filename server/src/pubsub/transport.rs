@@ -17,7 +17,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use carousel_node::clients::pubsub::{Outbox, Part, PublicationId};
+use carousel_cluster::config::Feature;
+use carousel_node::clients::pubsub::{Outbox, Part, Sending};
 use carousel_protocol::resp::Version;
 use carousel_protocol::{NodeId, ShardId};
 use carousel_relay::Target;
@@ -46,8 +47,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 pub(super) enum Publisher {
     /// A plain `PUBLISH` or `SPUBLISH`.
     Command,
-    /// A transaction or script that has committed. No node takes its id twice.
-    Transaction(Option<PublicationId>),
+    /// A transaction or script that has committed.
+    Transaction(Sending),
 }
 
 /// The other nodes, by their ids.
@@ -112,13 +113,13 @@ impl Router {
         let node = &self.handle.node;
         let routes = self.routes();
         let messages = commands.iter().map(message_of);
-        let (id, unreachable) = match publisher {
-            Publisher::Command => (None, &[][..]),
-            Publisher::Transaction(id) => (id, &routes.unreachable[..]),
+        let (sending, unreachable) = match publisher {
+            Publisher::Command => (Sending::default(), &[][..]),
+            Publisher::Transaction(sending) => (sending, &routes.unreachable[..]),
         };
-        let count = node.deliver(id, messages.clone());
+        let count = node.deliver(sending.id, messages.clone());
         if !routes.has_messages_on_links {
-            return legacy::send_messages(self, (id, commands), count, done);
+            return legacy::send_messages(self, (sending.id, commands), count, done);
         }
         let left_out = routes.unreachable.len() - unreachable.len();
         if left_out > 0 {
@@ -126,7 +127,7 @@ impl Router {
         }
         let tally = Rc::new(Tally { count: count.into(), done: Some(done) });
         let forward = |peer: &Peer| {
-            if node.forward_request(&peer.outbox, id, messages.clone()) {
+            if node.forward_request(&peer.outbox, sending, messages.clone()) {
                 peer.requests.borrow_mut().push_back((!peer.outbox.is_stalled()).then(|| tally.clone()));
             }
         };
@@ -168,11 +169,17 @@ impl Router {
         let handle = &self.handle;
         let outbox = &peer.outbox;
         let send = |mut part: Part| {
-            let shards = handle.node.map().member(node).map_or(1, |member| member.spec.shards);
+            let map = handle.node.map();
+            let shards = map.member(node).map_or(1, |member| member.spec.shards);
             let target = Target { node: Some(node), shard: ShardId(handle.id.0 % shards) };
-            part.note_attempt(handle.recent_ns());
-            let response =
-                Box::pin(maybe_done(self.call(target, Call::Messages(thread, part.chunk.clone()))));
+            let chunk = part.chunk.clone();
+            let call = match part.note_attempt(handle.recent_ns(), map.version()) {
+                Some(first_sent) if map.state.supports(Feature::RepeatedMessages) => {
+                    Call::RepeatedMessages(thread, chunk, first_sent)
+                }
+                _ => Call::Messages(thread, chunk),
+            };
+            let response = Box::pin(maybe_done(self.call(target, call)));
             (part, response)
         };
         let mut open = VecDeque::from_iter(outbox.next_part().map(send));

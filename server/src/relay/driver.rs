@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use carousel_commands::DirtyFlag;
 use carousel_node::clients::Client;
+use carousel_node::clients::pubsub::MapVersion;
 use carousel_protocol::command_table::Place;
 use carousel_protocol::resp::Version;
 use carousel_protocol::{ShardId, SlotId};
@@ -46,12 +47,15 @@ pub(crate) struct RelayedReply {
     pub(crate) fate: Fate,
 }
 
-/// The parts of an `EXEC` that stay on the client's node.
+/// The parts of an `EXEC` or a message that stay on the client's node.
+#[derive(Default)]
 pub(crate) struct Attached {
     /// The watch ends when the reply is taken.
     pub(crate) watch: Option<RelayedWatch>,
     /// See [`Traits::has_sequel`].
     pub(crate) sequel: Option<Sequel>,
+    /// The version of the map when the request was added, if it carries messages.
+    added_at: Option<MapVersion>,
 }
 
 /// Makes the final reply to an `EXEC` from the primary's.
@@ -122,7 +126,7 @@ pub(crate) struct Relay {
     /// Ends the sender's pause before its next attempt.
     timer: Option<LocalBoxFuture<'static, ()>>,
     local: BTreeMap<ShardId, Local>,
-    pub(crate) attached: BTreeMap<RequestId, Attached>,
+    attached: BTreeMap<RequestId, Attached>,
     /// The last such request, until its reply is taken.
     pub(crate) publishing: Option<Publishing>,
 }
@@ -160,6 +164,10 @@ impl Relay {
         self.set_in_flight(true);
         let publishes = traits.publishes && matches!(reach, Reach::Slot(_)) && !is_publish(request.spec);
         let id = self.sender.add(reach, traits, request, options);
+        if traits.carries_messages {
+            let version = self.router.handle.node.map().version();
+            self.attached_to(id).added_at = Some(version);
+        }
         if publishes {
             self.publishing = Some(Publishing { id, slot: request.slot });
         }
@@ -180,8 +188,8 @@ impl Relay {
         self.sender.add_direct(traits, request, options, routes, now_ns)
     }
 
-    pub(crate) fn attach_to_next(&mut self, attached: Attached) {
-        self.attached.insert(self.sender.next_id(), attached);
+    pub(crate) fn attached_to(&mut self, id: RequestId) -> &mut Attached {
+        self.attached.entry(id).or_default()
     }
 
     /// See [`Sender::relay_instead`].
@@ -444,7 +452,8 @@ impl Relay {
     /// Completes a request that has its primary's reply: sends its messages again if they may be lost, and runs the rest of its `EXEC`.
     fn run_sequel(&mut self, id: RequestId, reply: Vec<u8>) {
         let unpublished = self.sender.unpublished(id);
-        let delivered = unpublished.and_then(|request| self.router.publish_again(request, &reply));
+        let added_at = self.attached.get(&id).and_then(|attached| attached.added_at);
+        let delivered = unpublished.and_then(|request| self.router.publish_again(request, &reply, added_at));
         let sequel = self.attached.get_mut(&id).and_then(|attached| attached.sequel.take());
         let reply = match sequel {
             Some(sequel) => sequel(reply),

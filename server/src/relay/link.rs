@@ -454,6 +454,10 @@ pub(super) async fn accept(router: Rc<Router>, hello: ShardLinkHello, socket: So
             Call::Messages(thread, chunk) => {
                 out.push(number, &Response::Delivered(handle.node.receive((hello.from, thread), chunk)), 0)
             }
+            Call::RepeatedMessages(thread, chunk, first_sent) => {
+                let counts = handle.node.receive_again((hello.from, thread), chunk, first_sent);
+                out.push(number, &Response::Delivered(counts), 0)
+            }
             Call::Batch(_) if handle.node.ignores_relayed.load(Ordering::Relaxed) => {}
             Call::Batch(relayed) => batches.borrow_mut().serve(handle, &inbound, number, relayed),
             call => {

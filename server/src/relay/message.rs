@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use carousel_cluster::SlotMask;
 use carousel_commands::keyspace::databases::DatabaseKeys;
-use carousel_node::clients::pubsub::Chunk;
+use carousel_node::clients::pubsub::{Chunk, MapVersion};
 use carousel_node::clients::{FeedCursor, Invalidations};
 use carousel_protocol::resp::Version;
 use carousel_protocol::{NodeId, ShardId, SlotId};
@@ -95,6 +95,8 @@ pub(crate) enum Call {
     Queue(u64, OwnedCommand),
     /// A part of the messages of the sender's thread with this number, or of its whole node. The response is `Delivered`.
     Messages(Option<ShardId>, Chunk),
+    /// As `Messages`, which may have been sent before, from this version of the map on.
+    RepeatedMessages(Option<ShardId>, Chunk, MapVersion),
 }
 
 /// Tells a waiter that a key is ready, or why it has lost its place.

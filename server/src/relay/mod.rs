@@ -45,7 +45,7 @@ use futures::future::{Either, Shared, select};
 use futures::{FutureExt as _, StreamExt as _};
 
 pub(crate) use self::describe::describe;
-pub(crate) use self::driver::{Attached, Relay, RelayedReply};
+pub(crate) use self::driver::{Relay, RelayedReply};
 pub(crate) use self::execution::{caller_of, cut_off_reply};
 use self::link::Link;
 pub(crate) use self::message::Copies;

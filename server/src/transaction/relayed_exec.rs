@@ -32,7 +32,7 @@ use crate::execute::script::Program;
 use crate::execute::session::{execute_in_session, login_after};
 use crate::execute::{error_reply, reply_of};
 use crate::plan::{Plan, Relayed, is_publish, is_script, route_owned};
-use crate::relay::{Attached, Router, describe};
+use crate::relay::{Router, describe};
 use crate::search::in_transaction::NOT_UNSHARDED;
 use crate::search::is_query;
 use crate::worker::ShardHandle;
@@ -137,7 +137,7 @@ impl Connection {
             && let Some(own) = self.slot_for_direct_transaction(now, &description, exec, &options.queued)
         {
             if let Some(watch) = watch {
-                self.with_relay(|relay| relay.attach_to_next(Attached { watch: Some(watch), sequel: None }));
+                self.with_relay(|relay| relay.attached_to(relay.sender.next_id()).watch = Some(watch));
             }
             return self.run_transaction_directly(now, &own, traits, exec, Some(options));
         }
@@ -148,7 +148,9 @@ impl Connection {
             let handle = self.handle.clone();
             let sequel = move |reply| complete((&handle, &router, &observer), parts, reply).boxed_local();
             self.with_relay(|relay| {
-                relay.attached.insert(id, Attached { watch, sequel: Some(Box::new(sequel)) })
+                let attached = relay.attached_to(id);
+                attached.watch = watch;
+                attached.sequel = Some(Box::new(sequel));
             });
         }
         Ok(Begun::PassedOn)

@@ -30,6 +30,9 @@ pub(super) fn publish_map(view: &Arc<NodeView>, group: &ConfigGroup, process: u6
         map.state.members.keys().copied().filter(|node| map.joined() && *node != map.me).collect();
     // First the outboxes: a client that sees the new member may publish at once.
     let outboxes = view.pubsub.set_peers(&others);
+    if map.registered {
+        view.pubsub.note_registered(map.version());
+    }
     let before = view.map().state.clone();
     let state = map.state.clone();
     view.map.publish(map);

@@ -7,7 +7,7 @@ use carousel_settings::Settings;
 use super::{MapView, NodeView};
 use crate::clients::Client;
 use crate::clients::pubsub::{
-    Added, Chunk, Entry, Forward, Message, Outbox, PublicationId, Source, decode_batch,
+    Added, Chunk, Entry, Forward, MapVersion, Message, Outbox, PublicationId, Sending, Source, decode_batch,
 };
 use crate::limits;
 
@@ -37,10 +37,10 @@ impl NodeView {
     pub fn forward_request<'a>(
         &self,
         outbox: &Outbox,
-        id: Option<PublicationId>,
+        sending: Sending,
         messages: impl Iterator<Item = Message<'a>> + Clone,
     ) -> bool {
-        self.pubsub.forward_request((outbox, outboxes_bytes(&self.settings())), id, messages)
+        self.pubsub.forward_request((outbox, outboxes_bytes(&self.settings())), sending, messages)
     }
 
     /// Takes another node's chunk, and delivers its batch if that is complete. Returns the subscriptions that each of its requests has
@@ -53,6 +53,12 @@ impl NodeView {
             Added::Accepted => Some(Vec::new()),
             Added::Refused => None,
         }
+    }
+
+    /// As [`Self::receive`], for a chunk whose messages may have arrived before. It is dropped if that was before this process began.
+    pub fn receive_again(&self, source: Source, chunk: Chunk, first_sent: MapVersion) -> Option<Vec<usize>> {
+        let would_remember = self.pubsub.duplicates.lock().would_remember(first_sent);
+        if would_remember { self.receive(source, chunk) } else { Some(Vec::new()) }
     }
 
     /// Delivers an entry of another node's batch. Returns the subscriptions that it has matched, if it is a request.
@@ -98,6 +104,11 @@ fn subscriber_bytes_max(settings: &Settings) -> usize {
 }
 
 impl MapView {
+    /// Its version, as repeated messages carry it.
+    pub fn version(&self) -> MapVersion {
+        MapVersion(self.state.version)
+    }
+
     /// Whether `client` may subscribe here to the shard channels of `slot`. The primary serves all clients, and a
     /// replica serves those that have sent `READONLY`.
     pub fn serves_channels(&self, slot: SlotId, client: &Client) -> bool {

@@ -1,4 +1,7 @@
 //! Recognizes the messages of a transaction that arrive a second time, because their client's node has sent them again.
+//!
+//! A restart forgets what the node has delivered. So it drops all repeated messages that were first sent before it began. None of its
+//! subscribers was there at that time.
 
 use std::collections::BTreeMap;
 
@@ -20,15 +23,31 @@ pub struct PublicationId {
     pub number: u64,
 }
 
+/// A version of the cluster's state. It says whether something was sent before or after a process registered, without a common clock.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub struct MapVersion(pub u64);
+
 /// The last request of each client on each slot whose messages this node has delivered.
 #[derive(Default)]
 pub struct Duplicates {
     current: BTreeMap<(u64, SlotId), u64>,
     previous: BTreeMap<(u64, SlotId), u64>,
     since_ns: u64,
+    /// The first version of the map that has named this process.
+    registered: Option<MapVersion>,
 }
 
 impl Duplicates {
+    /// This version of the map names this process.
+    pub fn note_registered(&mut self, version: MapVersion) {
+        self.registered.get_or_insert(version);
+    }
+
+    /// Whether messages that were first sent at this version cannot have reached an earlier process of this node.
+    pub fn would_remember(&self, first_sent: MapVersion) -> bool {
+        self.registered.is_some_and(|registered| registered <= first_sent)
+    }
+
     /// Returns whether a request's messages are new, and remembers them.
     pub fn admit(&mut self, id: PublicationId, now_ns: u64) -> bool {
         if now_ns > self.since_ns + PERIOD_NS || self.current.len() >= CLIENTS_MAX {

@@ -8,7 +8,7 @@ use carousel_protocol::{NodeId, ShardId};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::{Added, Assembly, Chunk, Message, Outbox, Part, PubSub, PublicationId};
+use super::{Added, Assembly, Chunk, MapVersion, Message, Outbox, Part, PubSub, Sending};
 
 /// Names an outbox of another node: that of a thread, or the one that its threads share.
 pub type Source = (NodeId, Option<ShardId>);
@@ -59,11 +59,11 @@ impl PubSub {
     pub(crate) fn forward_request<'a>(
         &self,
         (outbox, outboxes_bytes): (&Outbox, usize),
-        id: Option<PublicationId>,
+        sending: Sending,
         messages: impl Iterator<Item = Message<'a>> + Clone,
     ) -> bool {
         let share_bytes = outboxes_bytes / self.state.read().outboxes.len().max(1);
-        let is_added = outbox.add_request(id, messages.clone(), share_bytes);
+        let is_added = outbox.add_request(sending, messages.clone(), share_bytes);
         if !is_added {
             self.dropped.fetch_add(messages.count() as u64, Ordering::Relaxed);
         }
@@ -79,6 +79,11 @@ impl PubSub {
         if outbox.is_warning_due() {
             tracing::warn!("published messages are dropped until they can be forwarded again");
         }
+    }
+
+    /// This version of the map names this process.
+    pub fn note_registered(&self, version: MapVersion) {
+        self.duplicates.lock().note_registered(version);
     }
 
     pub(crate) fn assemble(&self, source: Source, chunk: Chunk) -> Added {

@@ -20,9 +20,9 @@ use carousel_commands::{Case, glob_match};
 use carousel_protocol::resp::{ReplyWriter, Version};
 use carousel_protocol::{NodeId, ShardId, SlotId, key_slot};
 pub use directory::{Progress, Update};
-pub use duplicates::{Duplicates, PublicationId};
+pub use duplicates::{Duplicates, MapVersion, PublicationId};
 pub use forwarding::Source;
-pub use outbox::{Outbox, Part};
+pub use outbox::{Outbox, Part, Sending};
 use parking_lot::{Mutex, RwLock};
 use serde::{Deserialize, Serialize};
 

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::batch::{Chunk, put_message, put_request};
-use super::{Message, PublicationId};
+use super::{MapVersion, Message, PublicationId};
 
 /// A batch takes no further entry once it has so many bytes. A longer one is sent in several chunks.
 const CHUNK_BYTES: usize = 64 * 1024;
@@ -70,6 +70,17 @@ struct Batch {
     event_bytes: usize,
     messages: usize,
     requests: usize,
+    /// See [`Sending::first_sent`]. It holds for all entries.
+    first_sent: Option<MapVersion>,
+}
+
+/// How the messages of one request are sent.
+#[derive(Clone, Copy, Default)]
+pub struct Sending {
+    /// No node takes an id twice.
+    pub id: Option<PublicationId>,
+    /// Set if another node may have sent these messages already, but not before this version of the map.
+    pub first_sent: Option<MapVersion>,
 }
 
 /// A chunk that is being sent.
@@ -82,13 +93,18 @@ pub struct Part {
     /// When it was first sent, and when again.
     first_ns: Option<u64>,
     again_ns: Option<u64>,
+    /// Set once its node may have got its messages.
+    first_sent: Option<MapVersion>,
 }
 
 impl Part {
-    /// It is about to be sent.
-    pub fn note_attempt(&mut self, now_ns: u64) {
+    /// It is about to be sent. If that repeats its messages, returns the version at which they were first sent.
+    pub fn note_attempt(&mut self, now_ns: u64, version: MapVersion) -> Option<MapVersion> {
         self.again_ns = self.first_ns.map(|_| now_ns);
         self.first_ns.get_or_insert(now_ns);
+        let first_sent = self.first_sent;
+        self.first_sent.get_or_insert(version);
+        first_sent
     }
 
     /// Whether to send it again after a failure. That is done once, and for a while longer if the node is only silent.
@@ -112,7 +128,7 @@ impl Outbox {
         let (mut state, share_bytes) = (self.state.lock(), share_bytes.clamp(SHARE_BYTES_MIN, FULL_BYTES));
         let has_room = state.bytes < FULL_BYTES && !(is_event && state.event_bytes >= share_bytes);
         has_room
-            && self.append(&mut state, share_bytes, |batch| {
+            && self.append(&mut state, share_bytes, None, |batch| {
                 let before = batch.bytes.len();
                 put_message(&mut batch.bytes, message, is_event);
                 batch.messages += 1;
@@ -123,25 +139,33 @@ impl Outbox {
     /// Adds the messages of a request, whose connection bounds them. Returns false if they are dropped.
     pub(super) fn add_request<'a>(
         &self,
-        id: Option<PublicationId>,
+        Sending { id, first_sent }: Sending,
         messages: impl Iterator<Item = Message<'a>> + Clone,
         share_bytes: usize,
     ) -> bool {
-        self.append(&mut self.state.lock(), share_bytes.clamp(SHARE_BYTES_MIN, FULL_BYTES), |batch| {
-            (batch.messages, batch.requests) =
-                (batch.messages + messages.clone().count(), batch.requests + 1);
+        let share_bytes = share_bytes.clamp(SHARE_BYTES_MIN, FULL_BYTES);
+        self.append(&mut self.state.lock(), share_bytes, first_sent, |batch| {
+            batch.messages += messages.clone().count();
+            batch.requests += 1;
             put_request(&mut batch.bytes, id, messages);
         })
     }
 
     /// Adds an entry, unless the outbox has stalled and its node has its share.
-    fn append(&self, state: &mut State, share_bytes: usize, put: impl FnOnce(&mut Batch)) -> bool {
+    fn append(
+        &self,
+        state: &mut State,
+        share_bytes: usize,
+        first_sent: Option<MapVersion>,
+        put: impl FnOnce(&mut Batch),
+    ) -> bool {
         if state.is_stalled() && self.node_bytes.load(Ordering::Relaxed) >= share_bytes + state.longest_bytes
         {
             return false;
         }
-        if state.waiting.back().is_none_or(|last| last.bytes.len() >= CHUNK_BYTES) {
-            state.waiting.push_back(Batch::default());
+        let fits = |batch: &Batch| batch.bytes.len() < CHUNK_BYTES && batch.first_sent == first_sent;
+        if !state.waiting.back().is_some_and(fits) {
+            state.waiting.push_back(Batch { first_sent, ..Batch::default() });
             self.changed.notify_one();
         }
         let batch = state.waiting.back_mut().expect("just added");
@@ -174,10 +198,11 @@ impl Outbox {
             _ => batch.bytes[offset..batch.bytes.len().min(offset + 2 * CHUNK_BYTES)].to_vec(),
         };
         let (requests, messages) = if is_last { (batch.requests, batch.messages) } else { (0, 0) };
+        let first_sent = batch.first_sent;
         state.sending = (!is_last).then_some((batch, offset + bytes.len()));
         let chunk =
             Chunk { process: *process, batch: *number, offset: offset as u64, is_last, bytes: Blob(bytes) };
-        Some(Part { chunk, requests, messages, first_ns: None, again_ns: None })
+        Some(Part { chunk, requests, messages, first_ns: None, again_ns: None, first_sent })
     }
 
     /// Completes when it has a new batch, or is closed.
@@ -254,7 +279,7 @@ mod tests {
         let mut assembly = Assembly::default();
         let long = vec![7; 5 * CHUNK_BYTES];
         let long = Message { payload: &long, ..SHORT };
-        assert!(outbox.add_request(None, [SHORT].into_iter(), 0));
+        assert!(outbox.add_request(Sending::default(), [SHORT].into_iter(), 0));
         assert!(outbox.add(long, false, 0) && outbox.add(SHORT, true, 0));
         let mut requests = Vec::new();
         let mut bytes = Vec::new();
@@ -273,7 +298,10 @@ mod tests {
         let outbox = Outbox::default();
         let long = vec![0; FULL_BYTES];
         assert!(outbox.add(Message { payload: &long, ..SHORT }, false, usize::MAX));
-        assert!(!outbox.add(SHORT, false, usize::MAX) && outbox.add_request(None, [SHORT].into_iter(), 0));
+        assert!(
+            !outbox.add(SHORT, false, usize::MAX)
+                && outbox.add_request(Sending::default(), [SHORT].into_iter(), 0)
+        );
         assert!(outbox.next_part().is_some() && outbox.add(SHORT, false, usize::MAX));
     }
 
@@ -287,7 +315,11 @@ mod tests {
         let other = outbox.another();
         outbox.stall();
         other.stall();
-        assert!(!outbox.is_congested() && !add() && !other.add_request(None, [SHORT].into_iter(), 0));
+        assert!(
+            !outbox.is_congested()
+                && !add()
+                && !other.add_request(Sending::default(), [SHORT].into_iter(), 0)
+        );
         outbox.note_answer();
         assert!(outbox.is_congested());
         assert!((0..20).all(|_| add()), "a burst is kept for a node that answers");
@@ -298,12 +330,24 @@ mod tests {
         let outbox = Outbox::default();
         outbox.add(SHORT, false, 0);
         let mut part = outbox.next_part().unwrap();
-        part.note_attempt(0);
+        part.note_attempt(0, MapVersion(1));
         assert!(part.is_worth_repeating(1));
-        part.note_attempt(1);
+        part.note_attempt(1, MapVersion(1));
         assert_eq!(
             [2, 2 * SILENCE_NS, REPEATED_NS].map(|ns| part.is_worth_repeating(ns)),
             [false, true, false]
         );
+    }
+
+    #[test]
+    fn only_repeated_messages_carry_the_version_at_which_they_were_first_sent() {
+        let outbox = Outbox::default();
+        for first_sent in [None, Some(MapVersion(3)), None] {
+            assert!(outbox.add_request(Sending { id: None, first_sent }, [SHORT].into_iter(), 0));
+        }
+        let attempts = |mut part: Part| [5, 6, 7].map(|version| part.note_attempt(0, MapVersion(version)));
+        let marks: Vec<_> = std::iter::from_fn(|| outbox.next_part()).map(attempts).collect();
+        let of_new = [None, Some(MapVersion(5)), Some(MapVersion(5))];
+        assert_eq!(marks, [of_new, [Some(MapVersion(3)); 3], of_new]);
     }
 }

@@ -24,7 +24,7 @@ Task = Coroutine[None, None, None]
 
 
 class Workload(ABC):
-    # A run with fewer successes proves too little, and fails.
+    # A run with fewer successes would prove too little, so it goes on until it has them.
     successes_min = 20
 
     def __init__(self, scene: Scene) -> None:

@@ -93,13 +93,13 @@ class Run:
             await self.round(operation, fault)
         scene.end_stalls()
         await self.await_progress()
+        await self.await_successes({name: workload.successes_min for name, workload in self.workloads.items()})
         scene.stopping = True
         scene.burst(RUN_LIMIT_S)
         await asyncio.gather(*clients)
         await deployment.await_healthy()
         for name, workload in self.workloads.items():
             tell(f"{name}: {workload.successes()} successes")
-            assert workload.successes() >= workload.successes_min, f"too little of {name} has succeeded"
             await workload.verify()
         assert not deployment.is_cluster or await deployment.admin("check", "--deep"), "check --deep has failed"
         self.assert_no_anomaly()
@@ -127,10 +127,12 @@ class Run:
         scene.disturbances += 1
 
     async def await_progress(self) -> None:
-        before = {name: workload.successes() for name, workload in self.workloads.items()}
+        await self.await_successes({name: workload.successes() + 1 for name, workload in self.workloads.items()})
+
+    async def await_successes(self, wanted: Mapping[str, int]) -> None:
         deadline = elapsed_s() + RECOVERY_LIMIT_S
         self.scene.burst(0.04)
-        while idle := [name for name, workload in self.workloads.items() if workload.successes() == before[name]]:
+        while idle := [name for name, workload in self.workloads.items() if workload.successes() < wanted[name]]:
             assert elapsed_s() < deadline, f"no progress in {idle}: {self.scene.tally}"
             await asyncio.sleep(0.1)
 

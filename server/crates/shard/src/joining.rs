@@ -1,6 +1,6 @@
 //! A lone shard's way into a cluster: the reservation, and the first map.
 
-use carousel_protocol::{Epoch, Seq};
+use carousel_protocol::{Epoch, Seq, SlotId};
 
 use crate::lease::Lease;
 use crate::replication::set_aside::keys_as_commands;
@@ -84,6 +84,8 @@ impl Shard {
         self.effects.set_recording(true);
         self.config.lease = Lease::NONE;
         self.config.refusals.of_data = None;
+        // From here on the slots count those records as committed.
+        self.turn.hold_for_lone_records();
         for slot in self.tables.slots() {
             let index = self.slots.index(slot);
             // A restarted member's copies, just read from its log, have epochs.
@@ -94,11 +96,21 @@ impl Shard {
                     // Slots may move away only after the log says that they were in the cluster.
                     self.turn.needs_sync = true;
                 } else if self.slots[index].last_seq > Seq(0) {
-                    self.drop_copy(slot);
+                    self.drop_emptied_copy(slot);
                 }
             }
             self.slots.set_serve(index, Serve::Elsewhere);
         }
+    }
+
+    /// The slot's seqs begin again. Replies that still wait for the old ones are released as those of an ended reign are.
+    fn drop_emptied_copy(&mut self, slot: SlotId) {
+        let index = self.slots.index(slot);
+        let last_seq = self.slots[index].last_seq;
+        let replication = self.slots[index].replication_mut();
+        replication.reign += 1;
+        replication.reign_committed = last_seq;
+        self.drop_copy(slot);
     }
 
     /// Makes a slot's keys a complete copy at epoch 0, which checkpoints keep and any copy of a cluster supersedes.
@@ -115,12 +127,13 @@ impl Shard {
 mod tests {
     use std::sync::Arc;
 
-    use carousel_protocol::key_slot;
+    use carousel_protocol::{Incarnation, key_slot};
     use carousel_wal::record::{RecordHeader, RecordKind};
 
     use super::*;
-    use crate::testing::{lone_shard, run, try_run};
-    use crate::{LockRequest, Refusal};
+    use crate::fixture::{NODES, cluster_of};
+    use crate::testing::{lone_shard, run, shard_of, try_run};
+    use crate::{CommitWait, CommitWaitState, LockRequest, Refusal};
 
     /// The shard that a start builds from a rewritten log of this one.
     fn rewritten(shard: &Shard) -> Shard {
@@ -146,6 +159,45 @@ mod tests {
         shard.log().begin(true);
         assert!(shard.control().seal(Epoch(2), &[slot])[0].copy.is_some());
         assert_eq!(rewritten(&shard).tables.keys_of(slot), 1);
+    }
+
+    /// A shard that has founded a cluster before its writes to `k` were durable.
+    struct Founder {
+        shard: Shard,
+        last_reply: CommitWait,
+        lone_turn: u64,
+        barrier_turn: u64,
+    }
+
+    impl Founder {
+        fn after(writes: &[&str]) -> Self {
+            let mut shard = shard_of(NODES[0]);
+            writes.iter().for_each(|write| _ = run(&mut shard, write));
+            let last_reply = shard.slots.commit_hold_of(key_slot(b"k"));
+            let lone_turn = shard.end_turn().turn;
+            shard.apply_map(cluster_of(&NODES[..1], 1, 1).into(), Some(Incarnation(1)));
+            let barrier_turn = shard.end_turn().turn;
+            Self { shard, last_reply, lone_turn, barrier_turn }
+        }
+    }
+
+    #[test]
+    fn a_late_sync_of_a_dropped_copy_commits_nothing_of_the_new_one() {
+        let Founder { mut shard, lone_turn, barrier_turn, .. } = Founder::after(&["SET k v", "DEL k"]);
+        shard.durable(lone_turn);
+        assert_eq!(shard.slot(key_slot(b"k")).commit, Seq(0));
+        shard.durable(barrier_turn);
+        assert_eq!(shard.slot(key_slot(b"k")).commit, Seq(1));
+    }
+
+    #[test]
+    fn a_reply_from_before_the_first_map_leaves_when_its_write_is_durable() {
+        for writes in [&["SET k v"][..], &["SET k v", "DEL k"]] {
+            let Founder { mut shard, last_reply, lone_turn, .. } = Founder::after(writes);
+            assert_eq!(shard.hold_state(last_reply), CommitWaitState::Held, "{writes:?}");
+            shard.durable(lone_turn);
+            assert_eq!(shard.hold_state(last_reply), CommitWaitState::Released, "{writes:?}");
+        }
     }
 
     #[test]

@@ -394,6 +394,20 @@ impl Slot {
         self.replication.as_ref().map_or(0, |replication| replication.reign)
     }
 
+    /// Counts the primary's own copy of a record that has become durable. Returns false if the slot is not led here, or if the record
+    /// is from a copy that has been dropped or replaced since. Its seq then names another record.
+    #[inline]
+    pub(crate) fn note_own_durable(&mut self, position: Position) -> bool {
+        let Some(Replication { lead: Some(lead), history, .. }) = self.replication.as_deref_mut() else {
+            return false;
+        };
+        let is_in_copy = position.epoch == lead.epoch || history.contains(position, self.last_seq);
+        if is_in_copy {
+            lead.own_seq = lead.own_seq.max(position.seq);
+        }
+        is_in_copy
+    }
+
     /// The copy has everything that its primary had executed at `seq`, committed or not.
     pub(crate) fn catch_up_to(&mut self, seq: Seq, history: EpochHistory) {
         self.last_seq = seq;

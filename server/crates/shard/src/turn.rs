@@ -53,6 +53,14 @@ pub(crate) const KEPT_BYTES: usize = 1 << 20;
 /// A received record of this length goes to the log from the buffer in which it has arrived.
 pub(crate) const UNCOPIED_BYTES_MIN: usize = 16 << 10;
 
+/// A record that this shard has made.
+#[derive(Clone, Copy)]
+pub(crate) struct Made {
+    /// Of its slot.
+    pub(crate) index: usize,
+    pub(crate) position: Position,
+}
+
 /// Records made, or received, since the last turn ended.
 #[derive(Default)]
 pub struct Turn {
@@ -60,16 +68,18 @@ pub struct Turn {
     pub(crate) number: u64,
     /// The last turn whose records are durable.
     pub(crate) durable: u64,
+    /// No reply leaves before so many turns are durable. They have the last records from before the first map.
+    pub(crate) lone_turns: u64,
     /// Records of this turn, in order.
     pub(crate) log: Vec<u8>,
     /// Where in the shard's log the records of this turn begin.
     pub(crate) log_begins: LogPosition,
-    /// Those made here: slot index and seq. Of consecutive records of one slot, only the last is listed.
-    pub(crate) made: Vec<(usize, Seq)>,
+    /// Those made here. Of consecutive records of one slot, only the last is listed.
+    pub(crate) made: Vec<Made>,
     /// Those made here whose slot has followers to think of, with their place in `log`.
     pub(crate) tails: Vec<(usize, Seq, Range<usize>)>,
     /// Made in turns that are not durable yet.
-    pub(crate) unsure: VecDeque<(u64, Vec<(usize, Seq)>)>,
+    pub(crate) unsure: VecDeque<(u64, Vec<Made>)>,
     /// Records of this turn that come before those in `log`.
     pub(crate) frozen: Vec<Bytes>,
     /// Remote shards to dial.
@@ -274,6 +284,13 @@ impl Turn {
         self.durable
     }
 
+    /// Holds all replies until the records that have been made so far are durable.
+    pub(crate) fn hold_for_lone_records(&mut self) {
+        let last_turn =
+            if self.made.is_empty() { self.unsure.back().map(|unsure| unsure.0) } else { Some(self.number) };
+        self.lone_turns = last_turn.filter(|_| !self.log_lost).map_or(0, |turn| turn + 1);
+    }
+
     /// The log has failed for good: nothing is acknowledged any more, and nothing expires. Returns false where that was
     /// known. Slots that are led here serve what other nodes confirm, until they are moved or the process ends.
     pub fn lose_log(&mut self) -> bool {
@@ -281,6 +298,7 @@ impl Turn {
             return false;
         }
         self.unsure.clear();
+        self.lone_turns = 0;
         // Replies that wait for it are to look again.
         self.news = true;
         true

@@ -77,7 +77,10 @@ impl Slots {
         reign: u32,
     ) -> CommitWaitState {
         let slot = self.slot(slot);
-        if let Some(ended) = slot.replication.as_ref().filter(|replication| replication.reign != reign) {
+        if turn.durable < turn.lone_turns {
+            CommitWaitState::Held
+        } else if let Some(ended) = slot.replication.as_ref().filter(|replication| replication.reign != reign)
+        {
             // Nobody may have looked since: a reply waits for others of its batch, too.
             let is_committed = ended.reign == reign.wrapping_add(1) && ended.reign_committed >= seq;
             if is_committed { CommitWaitState::Released } else { CommitWaitState::Lost }

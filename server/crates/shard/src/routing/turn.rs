@@ -2,14 +2,14 @@
 
 use carousel_cluster::config::Feature;
 use carousel_commands::without_deleted_keys;
-use carousel_protocol::{Epoch, Seq, SlotId};
+use carousel_protocol::{Epoch, Position, SlotId};
 use carousel_wal::record::{LogPosition, RecordHeader, RecordKind, append_record};
 
 use crate::context::context;
 use crate::replication::commit::may_exceed;
 use crate::slot::{LinkId, PeerIndex};
 use crate::transfer::change::Close;
-use crate::turn::KEPT_BYTES;
+use crate::turn::{KEPT_BYTES, Made};
 use crate::view::{Log, Peers};
 use crate::{Shard, TurnOutput};
 
@@ -128,9 +128,10 @@ impl Shard {
         let start = self.turn.log.len();
         append_record(&mut self.turn.log, &header, payload);
         let end = self.turn.log.len();
+        let position = Position { epoch, seq };
         match self.turn.made.last_mut() {
-            Some(last) if last.0 == index && last.1.next() == seq => last.1 = seq,
-            _ => self.turn.made.push((index, seq)),
+            Some(last) if last.index == index && last.position.seq.next() == seq => last.position = position,
+            _ => self.turn.made.push(Made { index, position }),
         }
         if kind == RecordKind::Effects {
             self.follow_checkpoint(index, payload);
@@ -202,9 +203,8 @@ impl Shard {
     pub fn durable(&mut self, turn: u64) {
         while self.turn.unsure.front().is_some_and(|unsure| unsure.0 <= turn) {
             let (_, mut made) = self.turn.unsure.pop_front().expect("has a front");
-            for (index, seq) in made.drain(..) {
-                if let Some(lead) = self.slots[index].lead_mut() {
-                    lead.own_seq = lead.own_seq.max(seq);
+            for Made { index, position } in made.drain(..) {
+                if self.slots[index].note_own_durable(position) {
                     // Usually no replica has answered yet.
                     let state = &self.slots[index];
                     if state.lead().is_some_and(|lead| may_exceed(&self.config, lead, state.commit)) {
@@ -212,14 +212,15 @@ impl Shard {
                     }
                     self.advance_change(index);
                 } else if self.slots[index].replication.is_none() {
-                    self.slots[index].commit = self.slots[index].commit.max(seq);
+                    self.slots[index].commit = self.slots[index].commit.max(position.seq);
                     self.turn.news = true;
                 }
             }
-            if self.turn.made.capacity() == 0 && made.capacity() * size_of::<(usize, Seq)>() <= KEPT_BYTES {
+            if self.turn.made.capacity() == 0 && made.capacity() * size_of::<Made>() <= KEPT_BYTES {
                 self.turn.made = made;
             }
         }
+        self.turn.news |= self.turn.durable < self.turn.lone_turns;
         self.turn.durable = self.turn.durable.max(turn + 1);
         self.other_logs.durable(turn);
         self.turn.log_news = true;

@@ -112,6 +112,14 @@ def for_a_while(field: str, value: object) -> Callable[[Scene], Task]:
     return fault
 
 
+async def disk_full(scene: Scene) -> None:
+    [node] = victims(scene, "full disk")
+    # A new node refuses to start if it cannot create its files.
+    await scene.deployment.await_answers([node])
+    with host_field(node, "is_disk_full", True):
+        await outage(scene)
+
+
 async def disk_error(scene: Scene) -> None:
     """The node needs a restart afterwards, and may exit by itself."""
     field = scene.dice.choice(("fails_writes", "fails_syncs"))
@@ -321,7 +329,7 @@ FAULTS = {
     "clock-step": Event(clock_step, 0.5),
     "power-loss": Event(power_loss, 4, lambda deployment: deployment.is_cluster or deployment.syncs_every_write),
     "disk-stall": Event(for_a_while("is_disk_stalled", True), 1),
-    "disk-full": Event(for_a_while("is_disk_full", True), 0.5),
+    "disk-full": Event(disk_full, 0.5),
     "disk-error": Event(disk_error, 1),
 }
 OPERATIONS = {

@@ -132,7 +132,7 @@ impl Need {
         let handle = shard.handle;
         let (core, log) = shard.core_and_log();
         if self.flushes {
-            core.admit_flush(handle.now())?;
+            core.admit_flush(handle.now(), &handle.node.map().state.databases)?;
             core.control().pause_hand_overs(handle.now());
         }
         let bytes = core.turn_log_bytes() + self.log_bytes + RESULT_BYTES_RESERVED;

@@ -271,6 +271,8 @@ impl Shard {
             // A transaction has asked before it changed anything.
             if is_flush(request.spec) && !self.locks.is_acting() {
                 self.flushes.admit_flush(&self.config, &self.slots, now)?;
+                let is_all = request.spec.id == CommandId::FlushAll;
+                self.admit_unless_frozen(|database| is_all || database == request.database.plain())?;
             }
             self.config.check_lease(now);
             if !self.locks.is_acting() {

@@ -56,9 +56,7 @@ impl Shard {
         let mut refusal = None;
         self.config.check_lease(now);
         let by_mode = match command.spec.id {
-            CommandId::FlushAll => {
-                self.tables.modes.frozen().first().map_or(Ok(()), |one| Err(Refusal::ModeChange(*one)))
-            }
+            CommandId::FlushAll => self.admit_unless_frozen(|_| true),
             // It would count the keys that are in two slots twice.
             CommandId::DbSize => self.admit_database(command.database, true),
             _ => self.admit_database(command.database, writes),

@@ -53,7 +53,7 @@ pub fn request(line: &str) -> OwnedCommand {
     request_in(0, line)
 }
 
-fn request_in(database: u16, line: &str) -> OwnedCommand {
+pub(crate) fn request_in(database: u16, line: &str) -> OwnedCommand {
     let database = Database::new(database).expect("one that there can be");
     OwnedCommand::command(database, &line.split(' ').map(str::as_bytes).collect::<Vec<_>>())
 }

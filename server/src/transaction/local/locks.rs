@@ -181,10 +181,11 @@ impl Attempt<'_> {
             }
         }
         // Before the locks are taken: releasing them would wake this request, and it would spin until it is admitted.
-        if footprint.need.flushes
-            && let Some(refusal) = shard.core.admit_flush(self.now).err().filter(Refusal::waits)
-        {
-            return Err(NotBegun::refused_on(&shard, refusal));
+        if footprint.need.flushes {
+            let admitted = shard.core.admit_flush(self.now, &self.handle.node.map().state.databases);
+            if let Some(refusal) = admitted.err().filter(Refusal::waits) {
+                return Err(NotBegun::refused_on(&shard, refusal));
+            }
         }
         if footprint.need.grows
             && let Err(refusal) = self.admit_growth(&mut shard, footprint)

@@ -27,7 +27,7 @@ use crate::distributed::{Action, Answer, Blob, Check, StepContext};
 use crate::fixture::cluster_of;
 use crate::receipts::Stamp;
 use crate::slot_list::Found;
-use crate::testing::{NOW, options_of, request, room, write_log};
+use crate::testing::{NOW, options_of, request, request_in, room, write_log};
 
 const ME: NodeId = NodeId([1; 20]);
 const NAMES: u64 = 40;
@@ -425,6 +425,29 @@ fn a_frozen_database_takes_no_write() {
         world.freeze();
         assert_eq!(world.node.try_run("SET key 1"), Some(Err(Refusal::ModeChange(world.node.database()))));
     });
+}
+
+#[test]
+fn a_flush_waits_at_a_shard_that_lacks_the_map_which_ends_a_pause() {
+    let mut world = World::new(1);
+    world.node.begin(false);
+    world.begin_piece(FRONTIERS[1]);
+    let reopened = world.node.state.databases.clone();
+    world.freeze();
+    let Node { shard, state, now } = &mut world.node;
+    let frozen = Refusal::ModeChange(Database::MAIN);
+    assert_eq!(shard.admit_flush(*now, &reopened), Err(frozen.clone()));
+    assert_eq!(shard.admit_flush(*now, &state.databases), Ok(()), "that is a flush of another database");
+
+    let mut refusal_of = |database, line| {
+        let command = request_in(database, line);
+        shard
+            .execute_on_any(*now, command.request(key_slot(b""), Version::Resp2), &mut Vec::new(), room)
+            .err()
+    };
+    assert_eq!(refusal_of(0, "FLUSHDB"), Some(frozen.clone()));
+    assert_eq!(refusal_of(1, "FLUSHALL"), Some(frozen));
+    assert_eq!(refusal_of(1, "FLUSHDB"), None);
 }
 
 #[test]

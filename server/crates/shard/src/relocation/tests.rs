@@ -162,7 +162,10 @@ fn nothing_changes_a_frozen_database() {
     assert_eq!(node.try_run("DEL list", NOW), Err(Refusal::ModeChange(Database::MAIN)));
     assert_eq!(node.try_run("LLEN list", later).unwrap(), ":0\r\n");
     assert!(!node.shard.expire(later, 10_000));
-    assert!(crate::testing::run(&mut node.shard, "FLUSHALL").starts_with("-TRYAGAIN"));
+    assert_eq!(
+        crate::testing::try_run(&mut node.shard, "FLUSHALL"),
+        Err(Refusal::ModeChange(Database::MAIN))
+    );
     assert_eq!(node.shard.tables.keys_total(), keys);
 }
 

@@ -1,5 +1,6 @@
 //! Whether a request may execute now, as far as each part is concerned.
 
+use carousel_cluster::config::DatabaseModes;
 use carousel_commands::Now;
 use carousel_protocol::command_table::CommandSpec;
 use carousel_protocol::resp::Argv;
@@ -212,11 +213,19 @@ impl Shard {
         Ok(())
     }
 
-    /// Whether a flush would now remove all keys that this node answers for.
+    /// Whether a flush of several shards would now remove all keys that this one answers for. `node_modes` are those of the node's map,
+    /// by which requests wait during a pause.
     ///
     /// # Errors
-    /// Some of its slots are on their way to it, or are not served at the moment.
-    pub fn admit_flush(&self, now: Now) -> Result<(), Refusal> {
-        self.flushes.admit_flush(&self.config, &self.slots, now)
+    /// Some of its slots are on their way to it, or are not served at the moment. Or it lacks the map that has ended a pause.
+    pub fn admit_flush(&self, now: Now, node_modes: &DatabaseModes) -> Result<(), Refusal> {
+        self.flushes.admit_flush(&self.config, &self.slots, now)?;
+        self.admit_unless_frozen(|database| !node_modes.is_frozen(database.get()))
+    }
+
+    /// Makes a request wait while a database that matters to it is frozen here.
+    pub(crate) fn admit_unless_frozen(&self, matters: impl Fn(Database) -> bool) -> Result<(), Refusal> {
+        let frozen = self.tables.modes.frozen().iter().copied().find(|database| matters(*database));
+        frozen.map_or(Ok(()), |database| Err(Refusal::ModeChange(database)))
     }
 }

@@ -209,10 +209,14 @@ def test_no_node_joins_a_new_standalone_cluster_whose_change_has_not_ended(tmp_p
         # Each flush makes the copy begin again. With a batch ahead, the node never waits for this process.
         flushes = [["FLUSHDB"]] * 100
         flusher.send(*flushes)
-        with Program(tmp_path, lone, "create", "--standalone", lone.address, *addresses) as command:
-            while command.child.poll() is None:
-                assert set(flusher.pipeline(*flushes)) == {"OK"}
-            assert command.child.returncode == 1 and "is its only member" in command.output()
+        # The flushes may also leave no gap in which to create the cluster. The command then changes nothing.
+        for _ in range(10):
+            with Program(tmp_path, lone, "create", "--standalone", lone.address, *addresses) as command:
+                while command.child.poll() is None:
+                    assert set(flusher.pipeline(*flushes)) == {"OK"}
+            if "without a pause: try again" not in command.output():
+                break
+        assert command.child.returncode == 1 and "is its only member" in command.output()
         assert client.call("MSET", EARLY, 1, "other", 2) == "OK"
         admin(lone, "mode", "standalone")
         admin(lone, "add-node", "--rebalance", "--wait", *addresses)

@@ -4,7 +4,7 @@ import js from "@eslint/js";
 import globals from "globals";
 import typescript from "typescript-eslint";
 
-const browser = ["server/crates/http/src/console/*.js"];
+const browser = ["server/crates/service/http/src/console/*.js"];
 
 export default [
   js.configs.recommended,

@@ -188,6 +188,29 @@ fn cycles(root: &Path, layers: Layers) -> Vec<String> {
         .collect()
 }
 
+/// The folders of `server/crates`, from the lowest layer up.
+const CRATE_LAYERS: [&str; 4] = ["data", "logic", "io", "service"];
+
+fn crates_in(layer: &str) -> Vec<PathBuf> {
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../server/crates").join(layer);
+    fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).filter(|path| path.is_dir()).collect()
+}
+
+#[test]
+fn no_crate_depends_on_a_higher_layer() {
+    for (index, layer) in CRATE_LAYERS.iter().enumerate() {
+        let higher: Vec<_> = CRATE_LAYERS[index + 1..].iter().flat_map(|layer| crates_in(layer)).collect();
+        for folder in crates_in(layer) {
+            let manifest = fs::read_to_string(folder.join("Cargo.toml")).unwrap();
+            for other in &higher {
+                let name = format!("carousel-{}", other.file_name().unwrap().display());
+                let mut dependencies = manifest.lines().filter_map(|line| line.split([' ', '.']).next());
+                assert!(dependencies.all(|found| found != name), "{} depends on {name}", folder.display());
+            }
+        }
+    }
+}
+
 /// Each of these crates is one part of the server, like a top-level module, so its files may import each other. Cargo forbids
 /// cycles between the parts.
 const ONE_PART: [&str; 5] = ["admin", "control", "peer", "raft", "settings"];
@@ -196,12 +219,10 @@ const ONE_PART: [&str; 5] = ["admin", "control", "peer", "raft", "settings"];
 #[ignore = "long: parses every source file"]
 fn no_crate_has_an_import_cycle() {
     let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
-    let core = fs::read_dir(workspace.join("server/crates")).unwrap().map(|entry| entry.unwrap().path());
+    let core = CRATE_LAYERS.iter().flat_map(|layer| crates_in(layer));
     let others = ["protocol", "server", "client", "cluster-admin"].map(|name| workspace.join(name));
     let mut found = Vec::new();
-    for folder in
-        core.filter(|path| path.is_dir() && !ONE_PART.iter().any(|part| path.ends_with(part))).chain(others)
-    {
+    for folder in core.filter(|path| !ONE_PART.iter().any(|part| path.ends_with(part))).chain(others) {
         let mut roots = ["src/lib.rs", "src/main.rs"].iter().map(|root| folder.join(root));
         let root = roots.find(|root| root.exists()).unwrap();
         let name = folder.file_name().unwrap().display();
@@ -239,7 +260,7 @@ fn no_code_takes_a_commands_id_for_its_identity() {
         }
         let text = fs::read_to_string(&path).unwrap();
         // Elsewhere a `spec` describes a member of the cluster.
-        let is_about_commands = !["cluster", "control", "raft"]
+        let is_about_commands = !["logic/cluster", "service/control", "io/raft"]
             .iter()
             .any(|name| path.starts_with(workspace.join("server/crates").join(name)));
         for (wrong, right) in WRONG_FOR_LATER_COMMANDS {

@@ -32,7 +32,7 @@ mod tests {
 
     #[test]
     fn the_page_of_settings_is_this_table() {
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/reference/settings.md");
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../../docs/reference/settings.md");
         if std::env::var_os("UPDATE_DOCS").is_some() {
             std::fs::write(path, markdown()).unwrap();
         }

@@ -4,7 +4,7 @@
 //! Everything follows from a seed. A failing one prints how to run it again:
 //!
 //! ```text
-//! CAROUSEL_SIM_SEED=17 CAROUSEL_SIM_TRACE=1 cargo test -p carousel-server --test simulator one_seed -- --nocapture
+//! CAROUSEL_SIM_SEED=17 CAROUSEL_SIM_TRACE=1 cargo test -p carousel-simulator one_seed -- --nocapture
 //! ```
 //!
 //! `CAROUSEL_SIM_SEEDS=5000` runs that many seeds, `CAROUSEL_SIM_FIRST` says from which on, and `CAROUSEL_SIM_STEPS`
@@ -78,7 +78,7 @@ fn is_traced() -> bool {
 fn again(variable: &str, value: u64, test: &str) -> String {
     format!(
         "\n  again: {variable}={value} CAROUSEL_SIM_TRACE=1 \
-         cargo test -p carousel-server --test simulator {test} -- --nocapture"
+         cargo test -p carousel-simulator {test} -- --nocapture"
     )
 }
 

@@ -7,7 +7,7 @@
 //! Everything follows from a seed. A failing one prints how to run it again:
 //!
 //! ```text
-//! CAROUSEL_NODE_SEED=17 CAROUSEL_NODE_TRACE=1 cargo test -p carousel-server --test simulator one_node::one_seed -- --nocapture
+//! CAROUSEL_NODE_SEED=17 CAROUSEL_NODE_TRACE=1 cargo test -p carousel-simulator one_node::one_seed -- --nocapture
 //! ```
 
 mod checkpoints;
@@ -65,7 +65,7 @@ fn run(seed: u64, planted: Plant, print: bool) -> Result<Outcome, String> {
 fn report(seed: u64, violation: &str) -> String {
     format!(
         "seed {seed}: {violation}\n  again: CAROUSEL_NODE_SEED={seed} CAROUSEL_NODE_TRACE=1 \
-         cargo test -p carousel-server --test simulator one_node::one_seed -- --nocapture"
+         cargo test -p carousel-simulator one_node::one_seed -- --nocapture"
     )
 }
 

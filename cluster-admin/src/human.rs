@@ -1,7 +1,8 @@
-//! Numbers as people read them.
+//! Numbers and commands as people read them.
 
 use std::time::Duration;
 
+use carousel_protocol::text::is_printable;
 use comfy_table::{CellAlignment, Table, presets};
 
 /// `1,234,567`.
@@ -56,6 +57,15 @@ pub fn millis(micros: u64) -> String {
 pub fn plural(value: u64, noun: &str) -> String {
     let s = if value == 1 { "" } else { "s" };
     format!("{} {noun}{s}", count(value))
+}
+
+/// A word of a suggested command, quoted for a shell.
+pub fn shell_word(word: &str) -> String {
+    match shlex::try_quote(word) {
+        Ok(quoted) if word.chars().all(is_printable) => quoted.into_owned(),
+        // `shlex` leaves control characters as they are, and the terminal would obey them.
+        _ => format!("$'{}'", word.as_bytes().escape_ascii()),
+    }
 }
 
 /// An empty table with a border. The columns from `first_number` on are aligned to the right.

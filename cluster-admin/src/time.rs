@@ -1,5 +1,6 @@
 //! Times and durations as people type and read them.
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use jiff::civil::{DateTime, Time};
@@ -127,6 +128,17 @@ pub fn parse_duration(text: &str) -> Result<Duration, &'static str> {
     duration.map(|duration| duration.unsigned_abs()).ok_or("expected a duration such as 7d, 12h or 30m")
 }
 
+/// As [`parse_duration`], from 1 ms to a year. A bare number is seconds.
+pub fn parse_interval(text: &str) -> Result<Duration, String> {
+    // A year is more than anyone means, and keeps later sums far from overflow.
+    const RANGE: RangeInclusive<Duration> = Duration::from_millis(1)..=Duration::from_secs(365 * 86_400);
+    let unit = if text.parse::<f64>().is_ok() { "s" } else { "" };
+    match parse_duration(&format!("{text}{unit}")) {
+        Ok(duration) if RANGE.contains(&duration) => Ok(duration),
+        _ => Err(format!("'{text}' is not a time from 1ms to 8760h, such as 30s, 5m or 500ms")),
+    }
+}
+
 /// RFC 3339, with the offset of this machine's zone.
 pub fn show(unix_ms: u64) -> String {
     let time = Timestamp::from_millisecond(unix_ms as i64).unwrap_or(Timestamp::MAX);
@@ -136,6 +148,23 @@ pub fn show(unix_ms: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_interval_has_a_unit_or_is_in_seconds() {
+        for (text, ms) in [
+            ("500ms", 500),
+            ("2", 2000),
+            ("0.25", 250),
+            ("1.5s", 1500),
+            ("1.5m", 90_000),
+            ("8760h", 31_536_000_000),
+        ] {
+            assert_eq!(parse_interval(text), Ok(Duration::from_millis(ms)), "{text}");
+        }
+        for text in ["", "s", "5x", "-1s", "0s", "0.1ms", "1.2.3", "8761h", "9999999h"] {
+            assert!(parse_interval(text).is_err(), "{text}");
+        }
+    }
 
     #[test]
     fn times_are_read_as_people_type_them() {

@@ -5,9 +5,9 @@
 //! | `CAROUSEL TOP [count]` | [`Top`] |
 //! | `CAROUSEL REBALANCE BY MEMORY \| LOAD [DRYRUN]` | [`MeasuredPlan`] |
 
-use std::fmt::Write as _;
-
 use serde::{Deserialize, Serialize};
+
+use crate::text::printable;
 
 use crate::admin::Plan;
 
@@ -141,27 +141,10 @@ pub struct IndivisibleSlot {
     pub key: Option<String>,
 }
 
-/// A key's name as one line of printable text.
-///
-/// A backslash is doubled, and each byte that is not part of a printable UTF-8 character becomes `\xNN`. A name longer than
-/// [`KEY_BYTES_SHOWN`] is cut and ends with `...`.
+/// A key's name as [`printable`] writes it. A name longer than [`KEY_BYTES_SHOWN`] is cut and ends with `...`.
 pub fn key_text(key: &[u8]) -> String {
     let (shown, rest) = key.split_at(key.len().min(KEY_BYTES_SHOWN));
-    let mut text = String::new();
-    let escape = |text: &mut String, bytes: &[u8]| {
-        bytes.iter().for_each(|byte| write!(text, "\\x{byte:02x}").expect("a string takes any text"));
-    };
-    for chunk in shown.utf8_chunks() {
-        for c in chunk.valid().chars() {
-            match c {
-                '\\' => text.push_str("\\\\"),
-                // `escape_debug` knows which characters are printable, but escapes a combining mark at the start.
-                _ if matches!(c, '"' | '\'') || format!("a{c}").escape_debug().count() == 2 => text.push(c),
-                _ => escape(&mut text, c.encode_utf8(&mut [0; 4]).as_bytes()),
-            }
-        }
-        escape(&mut text, chunk.invalid());
-    }
+    let text = printable(shown);
     if rest.is_empty() { text } else { text + "..." }
 }
 

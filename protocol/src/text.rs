@@ -1,90 +1,51 @@
-//! Text files as editors save them: byte order marks, UTF-16, three kinds of line end, and no-break spaces.
+//! Text as people save it and read it: byte order marks, three kinds of line end, no-break spaces, and names that are safe to show.
 //!
 //! Bytes that are not UTF-8 pass through unchanged, because keys, values and old comments may contain them.
 
-use std::borrow::Cow;
+use std::fmt::Write as _;
+use std::io::Read;
 
-/// The encoding of a file, as its first bytes show it.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Encoding {
-    mark: &'static [u8],
-    /// `None` for UTF-8 and the encodings with one byte per character.
-    utf16: Option<ByteOrder>,
+use encoding_rs_io::DecodeReaderBytesBuilder;
+
+/// Reads `source` without its byte order mark, converted to UTF-8 if that is the mark of UTF-16.
+pub fn decoder(source: impl Read) -> impl Read {
+    DecodeReaderBytesBuilder::new().utf8_passthru(true).strip_bom(true).build(source)
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum ByteOrder {
-    Little,
-    Big,
+/// The content of a file, as [`decoder`] reads it.
+pub fn decode(file: &[u8]) -> Vec<u8> {
+    let mut text = Vec::with_capacity(file.len());
+    decoder(file).read_to_end(&mut text).expect("reading from memory does not fail");
+    text
 }
 
-/// Why a file cannot be decoded. The text follows the file's name.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum TextError {
-    /// The file starts with the byte order mark of UTF-32.
-    #[error("starts with the byte order mark of UTF-32. Save it as UTF-8")]
-    Utf32,
-    /// The file starts as UTF-16, but has an odd length or half of a surrogate pair.
-    #[error("starts as UTF-16, but is cut off or continues in another encoding. Save it as UTF-8")]
-    BrokenUtf16,
-}
-
-impl Encoding {
-    /// Detects the encoding from the first four bytes. UTF-16 without a byte order mark must start with an ASCII character.
-    ///
-    /// # Errors
-    /// [`TextError::Utf32`].
-    pub fn detect(start: &[u8]) -> Result<Self, TextError> {
-        let (mark, utf16): (&[u8], _) = match start {
-            [0xFF, 0xFE, 0, 0, ..] | [0, 0, 0xFE, 0xFF, ..] => return Err(TextError::Utf32),
-            [0xEF, 0xBB, 0xBF, ..] => (b"\xEF\xBB\xBF", None),
-            [0xFF, 0xFE, ..] => (b"\xFF\xFE", Some(ByteOrder::Little)),
-            [0xFE, 0xFF, ..] => (b"\xFE\xFF", Some(ByteOrder::Big)),
-            [1..0x80, 0, ..] => (b"", Some(ByteOrder::Little)),
-            [0, 1..0x80, ..] => (b"", Some(ByteOrder::Big)),
-            _ => (b"", None),
-        };
-        Ok(Self { mark, utf16 })
-    }
-
-    /// Whether it is UTF-16, in either byte order.
-    pub fn is_utf16(self) -> bool {
-        self.utf16.is_some()
-    }
-
-    /// The inverse of [`decode`]: UTF-8 text in this encoding, with the byte order mark if the file had one.
-    pub fn encode(self, text: &[u8]) -> Vec<u8> {
-        let mut out = self.mark.to_vec();
-        match self.utf16 {
-            None => out.extend(text),
-            Some(order) => {
-                out.extend(String::from_utf8_lossy(text).encode_utf16().flat_map(|unit| match order {
-                    ByteOrder::Little => unit.to_le_bytes(),
-                    ByteOrder::Big => unit.to_be_bytes(),
-                }));
+/// A name or a value as one line of printable text.
+///
+/// A backslash is doubled, and each byte that is not part of a printable UTF-8 character becomes `\xNN`.
+pub fn printable(name: impl AsRef<[u8]>) -> String {
+    let mut text = String::new();
+    let escape = |text: &mut String, bytes: &[u8]| {
+        bytes.iter().for_each(|byte| write!(text, "\\x{byte:02x}").expect("a string takes any text"));
+    };
+    for chunk in name.as_ref().utf8_chunks() {
+        for c in chunk.valid().chars() {
+            match c {
+                '\\' => text.push_str("\\\\"),
+                _ if is_printable(c) => text.push(c),
+                _ => escape(&mut text, c.encode_utf8(&mut [0; 4]).as_bytes()),
             }
         }
-        out
+        escape(&mut text, chunk.invalid());
     }
+    text
 }
 
-/// The content of a file without its byte order mark, converted to UTF-8 if it is UTF-16.
-///
-/// # Errors
-/// The file is UTF-32, or invalid UTF-16.
-pub fn decode(file: &[u8]) -> Result<Cow<'_, [u8]>, TextError> {
-    let encoding = Encoding::detect(file)?;
-    let body = &file[encoding.mark.len()..];
-    let Some(order) = encoding.utf16 else { return Ok(body.into()) };
-    let (pairs, rest) = body.as_chunks::<2>();
-    let units = pairs.iter().map(|pair| match order {
-        ByteOrder::Little => u16::from_le_bytes(*pair),
-        ByteOrder::Big => u16::from_be_bytes(*pair),
-    });
-    match char::decode_utf16(units).collect::<Result<String, _>>() {
-        Ok(text) if rest.is_empty() => Ok(text.into_bytes().into()),
-        _ => Err(TextError::BrokenUtf16),
+/// Whether a terminal shows the character as itself.
+pub fn is_printable(character: char) -> bool {
+    match character {
+        ' '..='~' => true,
+        // `escape_debug` knows which characters are printable, but escapes a combining mark at the start.
+        _ => format!("a{character}").escape_debug().count() == 2,
     }
 }
 
@@ -101,16 +62,13 @@ pub fn lines(mut text: &[u8]) -> impl Iterator<Item = &[u8]> {
 }
 
 /// A file in a format without quotes, such as PEM: decoded, with LF line ends and ordinary spaces, and with its lines trimmed.
-///
-/// # Errors
-/// As [`decode`].
-pub fn normalize(file: &[u8]) -> Result<Vec<u8>, TextError> {
+pub fn normalize(file: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(file.len());
-    for line in lines(&decode(file)?) {
+    for line in lines(&decode(file)) {
         out.extend(replace_odd_spaces(line, Quotes::Ignore).trim_ascii());
         out.push(b'\n');
     }
-    Ok(out)
+    out
 }
 
 /// Whether a format has the quotes of redis.conf and redis-cli.
@@ -193,32 +151,20 @@ fn odd_spaces(line: &[u8], quotes: Quotes) -> impl Iterator<Item = (usize, char,
 
 #[cfg(test)]
 mod tests {
-    use proptest::prelude::*;
-
     use super::*;
 
     #[test]
-    fn each_encoding_decodes_to_utf8_and_encodes_back() {
-        for file in [
-            &b"a\xC3\xA9"[..],
-            b"\xEF\xBB\xBFa\xC3\xA9",
-            b"\xFF\xFEa\0\xE9\0",
-            b"\xFE\xFF\0a\0\xE9",
-            b"a\0\xE9\0",
-            b"\0a\0\xE9",
-        ] {
-            let text = decode(file).unwrap();
-            assert_eq!(&*text, "a\u{E9}".as_bytes(), "{file:?}");
-            assert_eq!(Encoding::detect(file).unwrap().encode(&text), file);
+    fn a_byte_order_mark_chooses_the_encoding() {
+        for file in [&b"a\xC3\xA9"[..], b"\xEF\xBB\xBFa\xC3\xA9", b"\xFF\xFEa\0\xE9\0", b"\xFE\xFF\0a\0\xE9"]
+        {
+            assert_eq!(decode(file), "a\u{E9}".as_bytes(), "{file:?}");
         }
-        assert_eq!(&*decode(b"caf\xE9").unwrap(), b"caf\xE9");
     }
 
     #[test]
-    fn utf32_and_broken_utf16_are_named() {
-        assert_eq!(decode(b"\xFF\xFE\0\0a\0\0\0"), Err(TextError::Utf32));
-        assert_eq!(decode(b"\xFF\xFEa\0b"), Err(TextError::BrokenUtf16));
-        assert_eq!(decode(b"\xFF\xFE\x00\xD8a\0"), Err(TextError::BrokenUtf16));
+    fn bytes_that_are_not_utf8_pass_through() {
+        assert_eq!(decode(b"caf\xE9\0"), b"caf\xE9\0");
+        assert_eq!(decode(b"\xEF\xBB\xBFcaf\xE9"), b"caf\xE9");
     }
 
     #[test]
@@ -236,17 +182,6 @@ mod tests {
         let quoted = "'\u{A0}'".as_bytes();
         assert_eq!(find_odd_space(quoted, Quotes::Respect), None);
         assert_eq!(find_odd_space(quoted, Quotes::Ignore).unwrap(), "a no-break space (U+00A0)");
-        assert_eq!(normalize("\u{FEFF}a\u{A0}b \r\u{A0}c".as_bytes()).unwrap(), b"a b\nc\n");
-    }
-
-    proptest! {
-        #[test]
-        fn any_file_that_decodes_encodes_back(start in 0..3usize, body in any::<Vec<u8>>()) {
-            let file = [[&b""[..], b"\xFF\xFE", b"\xEF\xBB\xBF"][start], &body].concat();
-            if let Ok(text) = decode(&file) {
-                prop_assert_eq!(&Encoding::detect(&file).unwrap().encode(&text), &file);
-                prop_assert!(normalize(&file).is_ok());
-            }
-        }
+        assert_eq!(normalize("\u{FEFF}a\u{A0}b \r\u{A0}c".as_bytes()), b"a b\nc\n");
     }
 }

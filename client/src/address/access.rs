@@ -87,14 +87,7 @@ impl Address {
 
 /// Undoes percent-encoding.
 fn decode(text: &str) -> Option<String> {
-    let mut parts = text.split('%');
-    let mut bytes = parts.next()?.as_bytes().to_vec();
-    for part in parts {
-        let (hex, rest) = part.split_at_checked(2)?;
-        bytes.push(u8::from_str_radix(hex, 16).ok()?);
-        bytes.extend_from_slice(rest.as_bytes());
-    }
-    String::from_utf8(bytes).ok()
+    percent_encoding::percent_decode_str(text).decode_utf8().ok().map(String::from)
 }
 
 #[cfg(test)]
@@ -108,6 +101,7 @@ mod tests {
             ("rediss://[::1]/0", "::1:6379", true, None, None),
             ("rediss://:secret@[::1]:7000/", "::1:7000", true, None, Some("secret")),
             ("redis://app@db-1:7000", "db-1:7000", false, Some("app"), None),
+            ("redis://:50%off@db-1", "db-1:6379", false, None, Some("50%off")),
             ("REDISS://app:p%40ss:w/rd@db-1:7000", "db-1:7000", true, Some("app"), Some("p@ss:w/rd")),
         ] {
             let address: Address = url.parse().unwrap();
@@ -123,7 +117,7 @@ mod tests {
     #[test]
     fn a_bad_url_is_refused_without_its_password() {
         for url in
-            ["http://a:secret@h:1", "rediss://a:secret@h:1/3", "rediss://a:secret%@h", "rediss://a:secret@"]
+            ["http://a:secret@h:1", "rediss://a:secret@h:1/3", "rediss://a:secret%ff@h", "rediss://a:secret@"]
         {
             let error = url.parse::<Address>().unwrap_err();
             assert!(!format!("{error} {error:?}").contains("secret"), "{error}");

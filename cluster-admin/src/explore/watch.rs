@@ -202,7 +202,6 @@ fn key_json(key: &[u8], value: &Value) -> serde_json::Value {
 fn set_bytes(object: &mut serde_json::Value, name: &str, bytes: &[u8]) {
     object[name] = String::from_utf8_lossy(bytes).into();
     if std::str::from_utf8(bytes).is_err() {
-        object[format!("{name}_hex")] =
-            bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>().into();
+        object[format!("{name}_hex")] = hex::encode(bytes).into();
     }
 }

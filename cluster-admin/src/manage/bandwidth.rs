@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use carousel_protocol::admin::{Bandwidth, StatusReport};
+use carousel_protocol::size::parse_memory;
 
 use crate::connect::ask::Target;
 use crate::connect::code::Code;
@@ -36,19 +37,7 @@ impl std::str::FromStr for Rate {
             return Ok(Self(0));
         }
         let text = text.strip_suffix("/s").unwrap_or(&text);
-        let (number, unit) = text.split_at(text.bytes().take_while(u8::is_ascii_digit).count());
-        let factor = match unit {
-            "" | "b" => Some(1),
-            "k" => Some(1_000),
-            "kb" => Some(1 << 10),
-            "m" => Some(1_000_000),
-            "mb" => Some(1 << 20),
-            "g" => Some(1_000_000_000),
-            "gb" => Some(1 << 30),
-            _ => None,
-        };
-        let bytes = factor.and_then(|factor| number.parse::<u64>().ok()?.checked_mul(factor));
-        bytes.filter(|bytes| *bytes >= RATE_MIN).map(Self).ok_or_else(|| {
+        parse_memory(text).filter(|bytes| *bytes >= RATE_MIN).map(Self).ok_or_else(|| {
             "expected bytes per second, 1k or more, such as 500kb or 50mb, or 'unlimited'".into()
         })
     }

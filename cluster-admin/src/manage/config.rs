@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail, ensure};
 use carousel_client::{Connection, Reply};
 use carousel_protocol::admin::{ClusterSettings, Status, is_cluster_wide_setting};
+use carousel_protocol::text::printable;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 use tokio::task::JoinSet;
@@ -355,10 +356,21 @@ pub fn pairs_of(reply: Reply) -> Vec<(String, String)> {
     }
 }
 
-fn shown(value: &str) -> &str {
-    if value.is_empty() { "\"\"" } else { value }
+fn shown(value: &str) -> String {
+    if value.is_empty() { "\"\"".into() } else { printable(value) }
 }
 
 fn list(failures: &Failures) -> String {
     failures.iter().map(|(node, why)| format!("{node}: {why}")).collect::<Vec<_>>().join("; ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_value_is_shown_without_control_characters() {
+        assert_eq!(shown("a b\x1b[2J\n\u{9b}\u{e9}"), "a b\\x1b[2J\\x0a\\xc2\\x9b\u{e9}");
+        assert_eq!(shown(""), "\"\"");
+    }
 }

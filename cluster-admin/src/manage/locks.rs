@@ -203,7 +203,7 @@ fn unescaped(text: &str) -> Option<Vec<u8>> {
     let mut rest = text;
     while let Some((plain, escape)) = rest.split_once('\\') {
         let (byte, behind) = match escape.strip_prefix('x') {
-            Some(hex) => (u8::from_str_radix(hex.get(..2)?, 16).ok()?, &hex[2..]),
+            Some(digits) => (hex::decode(digits.get(..2)?).ok()?[0], &digits[2..]),
             None => (b'\\', escape.strip_prefix('\\')?),
         };
         key.extend(plain.bytes().chain([byte]));

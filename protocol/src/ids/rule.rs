@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use crate::text::printable;
 use serde::{Deserialize, Serialize};
 
 /// The most prefixes that an operator may name for one database.
@@ -29,13 +30,13 @@ pub enum RuleError {
     #[error("a prefix cannot be empty")]
     Empty,
     /// This one is there twice.
-    #[error("the prefix '{}' is named twice", .0.escape_debug())]
+    #[error("the prefix '{}' is named twice", printable(.0))]
     Repeated(String),
     /// The first begins with the second.
-    #[error("the prefix '{}' is already covered by '{}'", .0.escape_debug(), .1.escape_debug())]
+    #[error("the prefix '{}' is already covered by '{}'", printable(.0), printable(.1))]
     Covered(String, String),
     /// This one exceeds [`PREFIX_BYTES_MAX`].
-    #[error("the prefix '{}' is longer than {PREFIX_BYTES_MAX} bytes", .0.escape_debug())]
+    #[error("the prefix '{}' is longer than {PREFIX_BYTES_MAX} bytes", printable(.0))]
     TooLong(String),
     /// They exceed [`PREFIXES_MAX`].
     #[error("a database can have at most {PREFIXES_MAX} prefixes")]
@@ -141,7 +142,7 @@ impl Rule {
 impl fmt::Display for Rule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.keyword())?;
-        self.prefixes().iter().try_for_each(|prefix| write!(f, " {}", prefix.escape_debug()))
+        self.prefixes().iter().try_for_each(|prefix| write!(f, " {}", printable(prefix)))
     }
 }
 

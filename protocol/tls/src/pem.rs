@@ -58,7 +58,7 @@ pub fn certificates(path: &Path) -> Result<Vec<X509>, String> {
     });
     match () {
         () if !is_at_end => Err("is not a complete PEM file".into()),
-        () if found.is_empty() => Err("has no certificate in PEM format".into()),
+        () if found.is_empty() => Err(lacks("certificate", &pem)),
         () => Ok(found),
     }
 }
@@ -82,10 +82,20 @@ pub fn certificates_in(dir: &Path) -> Result<Vec<X509>, String> {
     if found.is_empty() { Err("has no file with a certificate in PEM format".into()) } else { Ok(found) }
 }
 
+/// The error for a file in which OpenSSL has not found `what`.
+fn lacks(what: &str, pem: &[u8]) -> String {
+    let error = format!("has no {what} in PEM format");
+    if pem.contains(&0) {
+        return format!("{error}: it contains NUL bytes, as DER and UTF-16 without a byte order mark do");
+    }
+    error
+}
+
 /// The private key in a file. `password` is empty if there is none, and `option` tells the user how to give one.
 pub fn private_key(path: &Path, password: &[u8], option: &str) -> Result<PKey<Private>, String> {
     let mut is_encrypted = false;
-    let key = PKey::private_key_from_pem_callback(&read(path)?, |buffer| {
+    let pem = read(path)?;
+    let key = PKey::private_key_from_pem_callback(&pem, |buffer| {
         is_encrypted = true;
         let len = password.len().min(buffer.len());
         buffer[..len].copy_from_slice(&password[..len]);
@@ -94,7 +104,7 @@ pub fn private_key(path: &Path, password: &[u8], option: &str) -> Result<PKey<Pr
     // The decoders that did not fit may have left errors, which the thread's next session would take for its own.
     drop(ErrorStack::get());
     key.map_err(|_| match () {
-        () if !is_encrypted => "has no private key in PEM format".into(),
+        () if !is_encrypted => lacks("private key", &pem),
         () if password.is_empty() => format!("is encrypted: give its password with {option}"),
         () => format!("cannot be decrypted with {option}"),
     })
@@ -172,5 +182,5 @@ fn read(path: &Path) -> Result<Vec<u8>, String> {
     if bytes.len() as u64 > FILE_BYTES_MAX {
         return Err(format!("is longer than {FILE_BYTES_MAX} bytes: check the path"));
     }
-    text::normalize(&bytes).map_err(|error| error.to_string())
+    Ok(text::normalize(&bytes))
 }

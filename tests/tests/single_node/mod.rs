@@ -6,6 +6,7 @@ mod commands;
 mod connections;
 mod coordination;
 mod copies;
+mod descriptors;
 mod durability;
 mod fred;
 mod greedy;

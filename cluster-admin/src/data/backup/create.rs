@@ -7,13 +7,14 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use anyhow::{Context as _, Result, bail};
+use carousel_wal::storage::parent_of;
 use clap::Args;
 use serde::Serialize;
 
 use super::manifest::{
     COORDINATION, Checksum, Contents, DATA, FORMAT, MANIFEST, Manifest, Summing, USERS, VERSION,
 };
-use super::partial::{Partial, SUFFIX, parent_of, sync_directory};
+use super::partial::{Partial, SUFFIX, sync_directory};
 use super::snapshot::{Form, Reader, Snapshot, SnapshotArgs};
 use crate::connect::ask::Target;
 use crate::data::loader::unix_ms;

@@ -5,6 +5,8 @@ use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail};
+use carousel_wal::DiskStorage;
+use carousel_wal::storage::{Storage as _, parent_of, publish_file};
 
 /// Ends the name of a file that is being written.
 pub const SUFFIX: &str = ".partial";
@@ -73,11 +75,12 @@ impl Partial {
     /// # Errors
     /// The disk fails or is full.
     pub fn publish(mut self) -> Result<()> {
-        self.file.sync_all().with_context(|| self.cannot_write())?;
         let path = self.path.as_ref().expect("it is published once");
-        std::fs::rename(path, &self.destination).with_context(|| self.cannot_write())?;
+        let file = self.file.try_clone().with_context(|| self.cannot_write())?;
+        publish_file(&DiskStorage, &file.into(), path, &self.destination)
+            .with_context(|| self.cannot_write())?;
         self.path = None;
-        sync_directory(self.directory())
+        Ok(())
     }
 }
 
@@ -90,17 +93,10 @@ impl Drop for Partial {
     }
 }
 
-/// The directory that holds `path`.
-pub fn parent_of(path: &Path) -> &Path {
-    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
-}
-
 /// Makes the names in a directory durable.
 ///
 /// # Errors
 /// The disk fails.
 pub fn sync_directory(path: &Path) -> Result<()> {
-    File::open(path)
-        .and_then(|directory| directory.sync_all())
-        .with_context(|| format!("cannot sync {}", path.display()))
+    DiskStorage.sync_dir(path).with_context(|| format!("cannot sync {}", path.display()))
 }

@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use anyhow::Result;
 use carousel_client::Address;
+use carousel_protocol::size::parse_memory;
 use clap::builder::NonEmptyStringValueParser;
 use clap::{ArgGroup, Args, value_parser};
 
 use crate::connect::access::AccessArgs;
 use crate::connect::ask::Target;
 use crate::data::flavour::{Flavour, Module};
-use crate::manage::bandwidth::Rate;
 use crate::time;
 
 const AFTER_HELP: &str = "\
@@ -129,8 +129,7 @@ pub struct ListenerArgs {
 }
 
 fn parse_backlog(text: &str) -> Result<u64, &'static str> {
-    let bytes = text.parse().ok().map(|Rate(bytes)| bytes);
-    bytes.filter(|bytes| *bytes >= 1_000_000).ok_or("expected a size of 1m or more, such as 4gb")
+    parse_memory(text).filter(|bytes| *bytes >= 1_000_000).ok_or("expected a size of 1m or more, such as 4gb")
 }
 
 #[derive(Debug, Args)]

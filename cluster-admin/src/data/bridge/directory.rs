@@ -7,10 +7,11 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
+use carousel_wal::storage::parent_of;
 use serde::{Deserialize, Serialize};
 
 use super::progress::LeftOut;
-use crate::data::backup::partial::{Partial, parent_of, sync_directory};
+use crate::data::backup::partial::{Partial, sync_directory};
 
 const STATE_FILE: &str = "bridge.json";
 const VERSION: u32 = 1;

@@ -129,8 +129,6 @@ async fn serve(node: &Target, args: &BridgeArgs) -> Result<Verdict> {
 }
 
 /// 40 random hexadecimal digits.
-fn random_id() -> Result<String> {
-    let mut bytes = [0; 20];
-    openssl::rand::rand_bytes(&mut bytes)?;
-    Ok(bytes.map(|byte| format!("{byte:02x}")).concat())
+fn random_id() -> String {
+    hex::encode(carousel_runtime::random::random_bytes::<20>())
 }

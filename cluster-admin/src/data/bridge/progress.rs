@@ -71,7 +71,7 @@ impl Progress {
     pub fn new(source: &str) -> Result<Self> {
         Ok(Self {
             source: source.to_owned(),
-            replication_id: super::random_id()?,
+            replication_id: super::random_id(),
             read_at: None,
             known_replicas: BTreeSet::new(),
             left_out: LeftOut::default(),

@@ -11,6 +11,7 @@ use std::time::Instant;
 use anyhow::{Result, anyhow};
 use carousel_client::Reply;
 use carousel_protocol::key_slot;
+use carousel_protocol::text::printable;
 
 use super::classify::{FieldUse, How, Step, Write, classify};
 use super::expiries;
@@ -336,7 +337,7 @@ impl Applier {
         let names = reply.as_array().unwrap_or_default().iter().filter_map(Reply::as_bytes);
         let mut keys: Vec<_> = names.map(|key| (self.database, key)).collect();
         if keys.is_empty() {
-            let name = args[0].escape_ascii().to_string().to_uppercase();
+            let name = printable(args[0].to_ascii_uppercase());
             *self.import.counts.borrow_mut().commands_skipped.entry(name).or_default() += 1;
             self.import.last_write.set(Instant::now());
         } else {

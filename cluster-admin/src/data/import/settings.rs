@@ -7,6 +7,7 @@ use carousel_client::Reply;
 
 use super::shared::Import;
 use super::source::Client;
+use crate::human::shell_word;
 use crate::manage::config::pairs_of;
 
 /// They change what a client's commands do, and mean the same in Redis and Carousel.
@@ -71,7 +72,8 @@ fn notes(theirs: &Values, ours: &Values) -> Vec<String> {
     }
     let mut notes = Vec::new();
     if !wanted.is_empty() {
-        let words: Vec<_> = wanted.iter().map(|(name, value)| format!("{name} {}", quoted(value))).collect();
+        let words: Vec<_> =
+            wanted.iter().map(|(name, value)| format!("{name} {}", shell_word(value))).collect();
         notes.push(format!(
             "settings are not imported, and the target's differ. To get the source's, run `cluster-admin config set {}`, and put them \
              into the nodes' files",
@@ -91,7 +93,7 @@ fn notes(theirs: &Values, ours: &Values) -> Vec<String> {
         notes.push(format!(
             "the source compresses its lists with list-compress-depth, and the target does not. They can take many times the memory \
              there. To compress them, run `cluster-admin config set list-compress-depth {}`",
-            quoted(depth)
+            shell_word(depth)
         ));
     }
     notes
@@ -111,12 +113,6 @@ fn differs(name: &str, theirs: &str, ours: &str) -> bool {
         }
         _ => theirs != ours,
     }
-}
-
-/// A value as a shell takes it.
-fn quoted(value: &str) -> String {
-    let is_plain = !value.is_empty() && value.chars().all(|c| c.is_ascii_alphanumeric() || c == '-');
-    if is_plain { value.into() } else { format!("'{}'", value.replace('\'', "").escape_debug()) }
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use carousel_client::{Address, Reply, parse_cluster_slots};
 use carousel_protocol::resp::encode_request;
+use carousel_protocol::text::printable;
 use carousel_protocol::{Database, SlotId};
 use carousel_store::rdb;
 
@@ -194,8 +195,7 @@ pub(super) struct Client {
 impl Client {
     /// An error reply is an error.
     pub(super) async fn ask(&mut self, args: &[&[u8]]) -> Result<Reply> {
-        accepted(self.wire.call(args).await?)
-            .with_context(|| format!("{} was refused", args[0].escape_ascii()))
+        accepted(self.wire.call(args).await?).with_context(|| format!("{} was refused", printable(args[0])))
     }
 
     /// A standalone server counts as the primary of all slots.
@@ -348,7 +348,7 @@ impl Client {
     }
 
     fn item(&self, key: Vec<u8>, dump: Reply, expiry: Reply) -> Result<Item> {
-        let context = || format!("cannot read key \"{}\"", key.escape_ascii());
+        let context = || format!("cannot read key \"{}\"", printable(key));
         let time = accepted(expiry).with_context(context)?.as_integer().with_context(context)?;
         let payload = match accepted(dump).with_context(context)? {
             Reply::Bulk(payload) if time != -2 => Some(payload),

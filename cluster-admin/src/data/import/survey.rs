@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, bail};
+use carousel_protocol::text::printable;
 use carousel_store::rdb::file::Record;
 
 use super::aof::PART_ALONE;
@@ -82,7 +83,7 @@ impl Survey {
         if first.source != source {
             self.problems.push(format!(
                 "the function library \"{}\" of {} was left out, because {} has other code under that name",
-                name.escape_ascii(),
+                printable(name),
                 file.name(),
                 first.dump_name
             ));

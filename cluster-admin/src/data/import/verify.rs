@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 use anyhow::{Context, Result, anyhow, bail};
 use carousel_client::Reply;
 use carousel_protocol::admin::Databases;
+use carousel_protocol::text::printable;
 use carousel_store::rdb;
 use carousel_store::rdb::file::{Entry, Record};
 use serde::Serialize;
@@ -268,7 +269,7 @@ impl<'a> Verifier<'a> {
                     Some((&payload[..], u64::try_from(*at_ms).ok()))
                 }
                 [dump, expiry] => match dump.error().or(expiry.error()) {
-                    Some(text) => bail!("the target cannot read key \"{}\": {text}", item.key.escape_ascii()),
+                    Some(text) => bail!("the target cannot read key \"{}\": {text}", printable(&item.key)),
                     None => None,
                 },
             };

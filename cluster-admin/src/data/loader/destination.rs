@@ -10,6 +10,7 @@ use carousel_client::{Address, Reply};
 use carousel_protocol::SlotId;
 use carousel_protocol::admin::Databases;
 use carousel_protocol::feed::Sources;
+use carousel_protocol::text::printable;
 use futures::future::join_all;
 
 use super::routes::{Product, Routes};
@@ -208,7 +209,7 @@ impl Destination {
                 }
             };
             if let Some(text) = replies.iter().find_map(Reply::as_error) {
-                let message = format!("the target refuses {}: {text}", args[0].escape_ascii());
+                let message = format!("the target refuses {}: {text}", printable(args[0]));
                 return Err(Code::of(text).error(message));
             }
             // A node that became a primary meanwhile was not asked.

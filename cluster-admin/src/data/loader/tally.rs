@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use carousel_protocol::text::printable;
 use serde::{Deserialize, Serialize};
 
 use crate::human;
@@ -51,10 +52,7 @@ impl Refusal {
     /// Names `key`.
     pub fn new(database: u64, key: &[u8], reason: &str) -> Self {
         let shown = &key[..key.len().min(KEY_SHOWN_BYTES_MAX)];
-        let mut text = match std::str::from_utf8(shown) {
-            Ok(text) if !text.contains(char::is_control) => text.to_owned(),
-            _ => shown.escape_ascii().to_string(),
-        };
+        let mut text = printable(shown);
         if shown.len() < key.len() {
             text.push_str("...");
         }

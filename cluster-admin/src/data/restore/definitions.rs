@@ -6,6 +6,7 @@ use anyhow::{Result, bail};
 use carousel_client::{Connection, Reply};
 use carousel_protocol::admin::{DatabaseStatus, Databases};
 use carousel_protocol::prefixes::Rule;
+use carousel_protocol::text::printable;
 
 use crate::connect::ask::Target;
 use crate::data::backup::manifest::Manifest;
@@ -76,7 +77,7 @@ pub(super) async fn restore_users(target: &Target, lines: &[u8]) -> Result<Vec<S
             notes.push("the user default is not restored: its only password was requirepass, which is not in a backup".into());
             continue;
         }
-        let what = format!("the user {}", name.escape_ascii());
+        let what = format!("the user {}", printable(name));
         if name == b"default" {
             words.extend(password.as_deref());
         }

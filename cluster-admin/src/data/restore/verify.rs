@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result, bail, ensure};
 use carousel_commands::REVISION_FLOOR_MAX;
 use carousel_protocol::SlotId;
+use carousel_protocol::text::printable;
 use carousel_store::rdb::file::{FileReader, Record};
 
 use crate::data::backup::manifest::{COORDINATION, DATA, MANIFEST, Manifest, REVISION_FIELD, Summing, USERS};
@@ -128,7 +129,7 @@ impl BackupFile {
         let mut count = 0_u64;
         while let Some(record) = records.next_record()? {
             if let Record::Unsupported { key, type_name, .. } = record {
-                let key = key.escape_ascii();
+                let key = printable(key);
                 bail!("{shown}: key '{key}' has the type {type_name}, which this version does not support");
             }
             visit(record).with_context(|| shown.to_string())?;

@@ -1,11 +1,11 @@
 //! Which key a request is about.
 
+use std::convert::Infallible;
 use std::fmt;
 use std::str::FromStr;
 
+use fastrand::Rng;
 use rand_distr::{Distribution as _, Zipf};
-
-use super::value::Dice;
 
 /// Zipf's exponent where none is given: that of YCSB.
 const ZIPF_THETA: f64 = 0.99;
@@ -72,12 +72,32 @@ impl Keys {
     }
 
     /// The number of a key.
-    pub fn draw(&self, dice: &mut Dice) -> u32 {
+    pub fn draw(&self, random: &mut Rng) -> u32 {
         match &self.zipf {
-            None => dice.below(self.count),
+            None => random.u32(..self.count),
             // Ranks begin at 1; clamped, because floats round.
-            Some(zipf) => (zipf.sample(dice) as u32).clamp(1, self.count) - 1,
+            Some(zipf) => (zipf.sample(&mut Sampled(random)) as u32).clamp(1, self.count) - 1,
         }
+    }
+}
+
+/// A random source as `rand_distr` takes it.
+struct Sampled<'a>(&'a mut Rng);
+
+impl rand_core::TryRng for Sampled<'_> {
+    type Error = Infallible;
+
+    fn try_next_u32(&mut self) -> Result<u32, Infallible> {
+        Ok(self.0.u32(..))
+    }
+
+    fn try_next_u64(&mut self) -> Result<u64, Infallible> {
+        Ok(self.0.u64(..))
+    }
+
+    fn try_fill_bytes(&mut self, out: &mut [u8]) -> Result<(), Infallible> {
+        self.0.fill(out);
+        Ok(())
     }
 }
 
@@ -87,9 +107,9 @@ mod tests {
 
     fn drawn(distribution: &str, count: u32) -> Vec<u32> {
         let keys = Keys::new(distribution.parse().unwrap(), count);
-        let mut dice = Dice::new(7);
+        let mut random = Rng::with_seed(7);
         let mut seen = vec![0; count as usize];
-        (0..100_000).for_each(|_| seen[keys.draw(&mut dice) as usize] += 1);
+        (0..100_000).for_each(|_| seen[keys.draw(&mut random) as usize] += 1);
         seen
     }
 

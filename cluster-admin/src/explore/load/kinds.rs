@@ -3,7 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use super::value::Dice;
+use fastrand::Rng;
 
 /// The type of a key's value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -52,25 +52,25 @@ impl Kind {
     }
 
     /// A read of such a key.
-    pub fn read(self, dice: &mut Dice) -> Op {
+    pub fn read(self, random: &mut Rng) -> Op {
         match self {
             Self::String => Op::Get,
             Self::Hash => Op::HGet,
             Self::List => Op::LRange,
             Self::Set => Op::SIsMember,
-            Self::SortedSet if dice.chance(0.5) => Op::ZScore,
+            Self::SortedSet if random.bool() => Op::ZScore,
             Self::SortedSet => Op::ZRange,
         }
     }
 
     /// A write of such a key. Over time a collection neither empties nor grows without end.
-    pub fn write(self, dice: &mut Dice) -> Op {
+    pub fn write(self, random: &mut Rng) -> Op {
         match self {
             Self::String => Op::Set,
             Self::Hash => Op::HSet,
-            Self::List if dice.chance(0.5) => Op::RPush,
+            Self::List if random.bool() => Op::RPush,
             Self::List => Op::LPop,
-            Self::Set if dice.chance(0.5) => Op::SAdd,
+            Self::Set if random.bool() => Op::SAdd,
             Self::Set => Op::SRem,
             Self::SortedSet => Op::ZAdd,
         }
@@ -248,10 +248,10 @@ mod tests {
 
     #[test]
     fn reads_read_and_writes_write() {
-        let mut dice = Dice::new(1);
+        let mut random = Rng::with_seed(1);
         for kind in Kind::ALL {
             for _ in 0..20 {
-                assert!(!kind.read(&mut dice).is_write() && kind.write(&mut dice).is_write(), "{kind:?}");
+                assert!(!kind.read(&mut random).is_write() && kind.write(&mut random).is_write(), "{kind:?}");
             }
             assert!(kind.fill().is_write() && !kind.read_all().is_write(), "{kind:?}");
         }

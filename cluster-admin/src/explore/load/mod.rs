@@ -29,7 +29,7 @@ use crate::{Verdict, note, say};
 use consistency::Reads;
 use distribution::Keys;
 use ledger::Ledger;
-pub use options::{LoadArgs, parse_time};
+pub use options::LoadArgs;
 use options::{Pace, Timed};
 use report::{PhaseReport, Progress, Report, live_line};
 use slow::SlowFile;

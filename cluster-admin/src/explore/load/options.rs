@@ -13,6 +13,7 @@ use super::distribution::Distribution;
 use super::kinds::{Kind, Types};
 use super::report::Workload;
 use super::value::bytes_min;
+use crate::time::parse_interval;
 
 /// Digits that number a key.
 pub const KEY_DIGITS: usize = 10;
@@ -87,7 +88,7 @@ pub struct LoadArgs {
     pub pipeline: u16,
 
     /// How long to run: 30s, 5m, 1h [default: 10s; none with only --fill or --verify]
-    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    #[arg(long, value_name = "TIME", value_parser = parse_interval)]
     pub duration: Option<Duration>,
 
     /// Connections to each node, or to each announced shard, over all threads
@@ -148,7 +149,7 @@ pub struct LoadArgs {
     pub consistency: Consistency,
 
     /// How long one request may take, its retries included
-    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_time)]
+    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_interval)]
     pub timeout: Duration,
 
     /// Write slow requests to this file, except those of --fill and --verify. Each line has the scheduled time (Unix and
@@ -157,7 +158,7 @@ pub struct LoadArgs {
     pub slow: Option<PathBuf>,
 
     /// Threshold for --slow
-    #[arg(long, value_name = "TIME", default_value = "10ms", requires = "slow", value_parser = parse_time)]
+    #[arg(long, value_name = "TIME", default_value = "10ms", requires = "slow", value_parser = parse_interval)]
     pub slower_than: Duration,
 
     /// Maximum number of outstanding requests. At the limit the generator waits, and the wait counts as latency
@@ -315,26 +316,6 @@ impl LoadArgs {
     }
 }
 
-/// `500ms`, `30s`, `5m`, `1h`; a bare number is seconds.
-pub fn parse_time(text: &str) -> Result<Duration, String> {
-    let wrong = || format!("'{text}' is not a time, for example 30s, 5m or 500ms");
-    let split = text.find(|c: char| !(c.is_ascii_digit() || c == '.')).unwrap_or(text.len());
-    let (number, unit) = text.split_at(split);
-    let number: f64 = number.parse().map_err(|_| wrong())?;
-    let seconds = match unit {
-        "ms" => number / 1000.0,
-        "" | "s" => number,
-        "m" => number * 60.0,
-        "h" => number * 3600.0,
-        _ => return Err(wrong()),
-    };
-    // A year is more than anyone means, and keeps later sums far from overflow.
-    if !(0.001..=31_536_000.0).contains(&seconds) {
-        return Err(format!("'{text}' is out of range: 1ms to 8760h"));
-    }
-    Ok(Duration::from_secs_f64(seconds))
-}
-
 fn parse_share(text: &str) -> Result<f64, String> {
     match text.parse::<f64>() {
         Ok(share) if (0.0..=1.0).contains(&share) => Ok(share),
@@ -372,16 +353,6 @@ pub mod tests {
         assert_eq!(timed("--closed --pipeline 16 --duration 1m"), Some((Pace::Pipeline(16), 60)));
         for line in ["--closed --rate 5", "--pipeline 5", "--closed --pipeline 0", "--unchecked --verify"] {
             assert!(parse(line).is_err(), "{line}");
-        }
-    }
-
-    #[test]
-    fn times_have_units() {
-        for (text, ms) in [("500ms", 500), ("2", 2000), ("1.5s", 1500), ("2m", 120_000), ("1h", 3_600_000)] {
-            assert_eq!(parse_time(text), Ok(Duration::from_millis(ms)), "{text}");
-        }
-        for text in ["", "s", "5x", "-1s", "0s", "1.2.3", "9999999h"] {
-            assert!(parse_time(text).is_err(), "{text}");
         }
     }
 

@@ -3,11 +3,12 @@
 use std::borrow::Cow;
 
 use carousel_client::Reply;
+use fastrand::Rng;
 
 use super::kinds::{Kind, Op};
 use super::ledger::Violation;
 use super::options::{LoadArgs, ValueSize};
-use super::value::{self, Dice, Stamp};
+use super::value::{self, Stamp};
 
 /// Elements that a partial read of a list or sorted set asks for.
 const PART: (&[u8], &[u8]) = (b"0", b"9");
@@ -25,7 +26,7 @@ pub enum Extent {
     Whole,
 }
 
-/// Memory that a lane uses again for each request, and its dice.
+/// Memory that a lane uses again for each request, and its random.
 #[derive(Debug)]
 pub struct Buffers {
     /// The key's name.
@@ -35,7 +36,7 @@ pub struct Buffers {
     /// Further arguments, one after the other, and where each ends.
     items: Vec<u8>,
     ends: Vec<usize>,
-    dice: Dice,
+    random: Rng,
 }
 
 /// What a reply said that is neither an error nor a violation.
@@ -57,14 +58,14 @@ pub enum Fault {
 }
 
 impl Buffers {
-    /// Empty, with dice of that seed.
+    /// Empty, with random of that seed.
     pub fn new(seed: u64) -> Self {
         Self {
             key: Vec::new(),
             value: Vec::new(),
             items: Vec::new(),
             ends: Vec::new(),
-            dice: Dice::new(seed),
+            random: Rng::with_seed(seed),
         }
     }
 
@@ -75,9 +76,9 @@ impl Buffers {
 
     /// Writes the value of the present key over the last one: with a proof, or of any size without one.
     pub fn make_value(&mut self, size: ValueSize, stamp: Option<Stamp>) {
-        let Self { key, value, dice, .. } = self;
+        let Self { key, value, random, .. } = self;
         value.clear();
-        append_value(value, key, size, stamp, dice);
+        append_value(value, key, size, stamp, random);
     }
 
     /// Writes the arguments that follow the key over the last ones. `run` names this process in values.
@@ -108,7 +109,7 @@ impl Buffers {
             Op::RPush => items.for_each(|_| self.push_value(args.value_size, stamp)),
             Op::ZAdd => {
                 for item in items {
-                    let score = self.dice.below(1_000_000);
+                    let score = self.random.u32(..1_000_000);
                     self.push(score.to_string().as_bytes());
                     self.push_item(item);
                 }
@@ -128,17 +129,17 @@ impl Buffers {
     }
 
     fn push_value(&mut self, size: ValueSize, stamp: Option<Stamp>) {
-        let Self { key, items, dice, .. } = self;
-        append_value(items, key, size, stamp, dice);
+        let Self { key, items, random, .. } = self;
+        append_value(items, key, size, stamp, random);
         self.ends.push(self.items.len());
     }
 }
 
-fn append_value(out: &mut Vec<u8>, key: &[u8], size: ValueSize, stamp: Option<Stamp>, dice: &mut Dice) {
-    let bytes = size.min + dice.below((size.max - size.min + 1) as u32) as usize;
+fn append_value(out: &mut Vec<u8>, key: &[u8], size: ValueSize, stamp: Option<Stamp>, random: &mut Rng) {
+    let bytes = random.usize(size.min..=size.max);
     match stamp {
         Some(stamp) => value::append(out, key, stamp, bytes),
-        None => value::append_padding(out, dice, bytes),
+        None => value::append_padding(out, random, bytes),
     }
 }
 

@@ -10,9 +10,8 @@
 //! end-4 4  CRC-32C of everything before, little endian
 //! ```
 
-use std::convert::Infallible;
-
 use crc_fast::crc32_iscsi;
+use fastrand::Rng;
 
 const MAGIC: &[u8; 2] = b"CV";
 const HEADER_BYTES: usize = 16;
@@ -53,19 +52,16 @@ pub fn append(out: &mut Vec<u8>, key: &[u8], stamp: Stamp, size: usize) {
     out.extend_from_slice(&stamp.run.to_le_bytes());
     out.extend_from_slice(&stamp.version.to_le_bytes());
     out.extend_from_slice(key);
-    let mut dice = Dice::new(stamp.run ^ u64::from(stamp.version));
-    append_padding(out, &mut dice, size - bytes_min(key.len()));
+    let mut random = Rng::with_seed(stamp.run ^ u64::from(stamp.version));
+    append_padding(out, &mut random, size - bytes_min(key.len()));
     out.extend_from_slice(&crc32_iscsi(&out[start..]).to_le_bytes());
 }
 
 /// Appends that many pseudo-random bytes.
-pub fn append_padding(out: &mut Vec<u8>, dice: &mut Dice, bytes: usize) {
-    let end = out.len() + bytes;
-    while out.len() < end {
-        let padding = dice.next().to_le_bytes();
-        let wanted = (end - out.len()).min(padding.len());
-        out.extend_from_slice(&padding[..wanted]);
-    }
+pub fn append_padding(out: &mut Vec<u8>, random: &mut Rng, bytes: usize) {
+    let start = out.len();
+    out.resize(start + bytes, 0);
+    random.fill(&mut out[start..]);
 }
 
 /// Reads what `key` holds.
@@ -84,55 +80,6 @@ pub fn decode(value: &[u8], key: &[u8]) -> Result<Stamp, ValueFault> {
         run: u64::from_le_bytes(field(4..12).try_into().expect("eight bytes")),
         version: u32::from_le_bytes(field(12..16).try_into().expect("four bytes")),
     })
-}
-
-/// SplitMix64: small, fast, the same for the same seed. Source: Steele, Lea and Flood, 2014.
-#[derive(Debug, Clone)]
-pub struct Dice(u64);
-
-impl Dice {
-    /// Dice of that seed.
-    pub fn new(seed: u64) -> Self {
-        Self(seed)
-    }
-
-    /// The next 64 bits.
-    pub fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
-    }
-
-    /// A number below `bound`, which is not 0. (Lemire's multiplication; its bias is below 2^-32 here.)
-    pub fn below(&mut self, bound: u32) -> u32 {
-        ((u128::from(self.next()) * u128::from(bound)) >> 64) as u32
-    }
-
-    /// True with this probability.
-    pub fn chance(&mut self, probability: f64) -> bool {
-        ((self.next() >> 11) as f64 / (1u64 << 53) as f64) < probability
-    }
-}
-
-impl rand_core::TryRng for Dice {
-    type Error = Infallible;
-
-    fn try_next_u32(&mut self) -> Result<u32, Infallible> {
-        Ok((self.next() >> 32) as u32)
-    }
-
-    fn try_next_u64(&mut self) -> Result<u64, Infallible> {
-        Ok(self.next())
-    }
-
-    fn try_fill_bytes(&mut self, out: &mut [u8]) -> Result<(), Infallible> {
-        for piece in out.chunks_mut(8) {
-            piece.copy_from_slice(&self.next().to_le_bytes()[..piece.len()]);
-        }
-        Ok(())
-    }
 }
 
 #[cfg(test)]
@@ -176,16 +123,5 @@ mod tests {
         for key in [&b"key:2"[..], b"key:", b"key:11", b""] {
             assert_eq!(decode(&value, key), Err(ValueFault::Foreign));
         }
-    }
-
-    #[test]
-    fn dice_stay_below_their_bound_and_are_fair_enough() {
-        let mut dice = Dice::new(1);
-        let mut seen = [0u32; 7];
-        (0..70_000).for_each(|_| seen[dice.below(7) as usize] += 1);
-        assert!(seen.iter().all(|&n| (9_500..10_500).contains(&n)), "{seen:?}");
-        let hits = (0..100_000).filter(|_| dice.chance(0.8)).count();
-        assert!((79_000..81_000).contains(&hits), "{hits}");
-        assert!(!dice.chance(0.0) && dice.chance(1.0));
     }
 }

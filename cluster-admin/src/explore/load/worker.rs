@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 use carousel_client::{Address, ClientError, ClusterClient, Intent, ReadPolicy, Reply};
 use carousel_protocol::key_slot;
+use fastrand::Rng;
 use tokio::task::JoinSet;
 
 use super::consistency::Reads;
@@ -18,7 +19,6 @@ use super::options::{LoadArgs, Pace, Timed};
 use super::request::{Buffers, Extent, Fault, Found, judge, key_name, words};
 use super::slow::SlowRequest;
 use super::stats::Recorder;
-use super::value::Dice;
 use crate::platform::Pacer;
 
 /// Requests per thread under way while filling or verifying.
@@ -75,7 +75,7 @@ pub struct Worker {
     pub recorder: Arc<Recorder>,
     /// Chooses keys.
     pub keys: Keys,
-    /// Counts the lanes made, each of which gets dice of its own.
+    /// Counts the lanes made, each of which gets a random source of its own.
     pub lanes: AtomicU32,
 }
 
@@ -146,13 +146,13 @@ impl Worker {
             let seed = args.seed ^ (u64::from(self.index) << 48) ^ (u64::from(lane) << 16);
             lanes.spawn(async move {
                 let mut buffers = worker.buffers();
-                let mut dice = Dice::new(seed);
+                let mut random = Rng::with_seed(seed);
                 while !worker.shared.stop.load(Ordering::Relaxed) {
                     let now = Instant::now();
                     if now >= end {
                         return;
                     }
-                    let job = worker.choose(&mut dice, now);
+                    let job = worker.choose(&mut random, now);
                     worker.request(job, Expected::Maybe, &mut buffers).await;
                 }
             });
@@ -169,7 +169,7 @@ impl Worker {
         // Saves most of the processor time of high rates.
         let wake_pause = Duration::from_secs(1) / self.shared.args.wakes;
         let pacer = Pacer::new().context("cannot make a timer")?;
-        let mut dice = Dice::new(self.shared.args.seed.wrapping_add(u64::from(self.index) << 32));
+        let mut random = Rng::with_seed(self.shared.args.seed.wrapping_add(u64::from(self.index) << 32));
         let mut number = u64::from(self.index);
         let mut crowd = 0;
         while !self.shared.stop.load(Ordering::Relaxed) {
@@ -184,7 +184,7 @@ impl Worker {
                 continue;
             }
             let intended = start + due;
-            lanes.start(self.choose(&mut dice, intended)).await;
+            lanes.start(self.choose(&mut random, intended)).await;
             // After the wait for a lane: that is where a generator without room falls behind.
             let lag = intended.elapsed();
             {
@@ -209,13 +209,13 @@ impl Worker {
         Buffers::new(self.shared.ledger.run() ^ (u64::from(self.index) << 32) ^ u64::from(lane))
     }
 
-    fn choose(&self, dice: &mut Dice, intended: Instant) -> Job {
+    fn choose(&self, random: &mut Rng, intended: Instant) -> Job {
         let args = &self.shared.args;
-        let is_read = dice.chance(args.share_of_reads());
-        let key = self.keys.draw(dice);
+        let is_read = random.f64() < args.share_of_reads();
+        let key = self.keys.draw(random);
         let kind = args.types.of(key);
-        let op = if is_read { kind.read(dice) } else { kind.write(dice) };
-        Job { op, key, extent: Extent::Item(dice.below(args.items)), intended }
+        let op = if is_read { kind.read(random) } else { kind.write(random) };
+        Job { op, key, extent: Extent::Item(random.u32(..args.items)), intended }
     }
 
     /// One request from its choice to its judgement.

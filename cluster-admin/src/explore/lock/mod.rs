@@ -14,7 +14,7 @@ use clap::Args;
 
 use self::child::{ProcessGroup, Signals};
 use crate::connect::ask::Target;
-use crate::explore::load::parse_time;
+use crate::time::parse_interval;
 use crate::{Verdict, note};
 
 /// `EX_TEMPFAIL` of sysexits.h.
@@ -66,7 +66,7 @@ pub struct LockArgs {
     ttl: Duration,
 
     /// Give up if the lock is not free within this time [default: wait without limit]
-    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    #[arg(long, value_name = "TIME", value_parser = parse_interval)]
     wait: Option<Duration>,
 
     /// Give up if the lock is not free at once
@@ -86,7 +86,7 @@ pub struct LockArgs {
     label: Option<String>,
 
     /// Time between SIGTERM and SIGKILL, at most a third of --ttl [default: a fifth of --ttl]
-    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    #[arg(long, value_name = "TIME", value_parser = parse_interval)]
     kill_after: Option<Duration>,
 
     /// The command and its arguments
@@ -211,7 +211,7 @@ fn signal_code(signal: i32) -> u8 {
 }
 
 fn parse_ttl(text: &str) -> Result<Duration, String> {
-    let ttl = parse_time(text)?;
+    let ttl = parse_interval(text)?;
     let range = Duration::from_secs(1)..=Duration::from_secs(600);
     if range.contains(&ttl) { Ok(ttl) } else { Err(format!("'{text}' is out of range: 1s to 10m")) }
 }

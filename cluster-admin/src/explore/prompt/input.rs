@@ -1,8 +1,8 @@
 //! Splits piped input into lines, in any of the encodings and with any of the line ends that editors write.
 
-use std::io::{self, BufRead, Cursor, Read};
+use std::io::{self, BufRead, Read};
 
-use carousel_protocol::text::{self, Encoding, QuoteState};
+use carousel_protocol::text::{self, QuoteState};
 
 /// The lines of a stream. A line is returned as soon as it has ended, so the writer may wait for its reply.
 pub struct Input {
@@ -14,28 +14,10 @@ pub struct Input {
 }
 
 impl Input {
-    /// Reads as much as shows the encoding. UTF-16 is read to its end, so nothing is sent from a damaged file.
-    ///
-    /// # Errors
-    /// The stream cannot be read or decoded.
-    pub fn open(source: impl Read + Send + 'static) -> io::Result<Self> {
-        let mut source = io::BufReader::new(source);
-        let mut start = Vec::new();
-        while start.len() < 4 && !start.ends_with(b"\n") {
-            let chunk = source.fill_buf()?;
-            let bytes = chunk.len();
-            if bytes == 0 {
-                break;
-            }
-            start.extend(chunk);
-            source.consume(bytes);
-        }
-        let undecodable = |error| io::Error::other(format!("it {error}"));
-        if Encoding::detect(&start).map_err(undecodable)?.is_utf16() {
-            source.read_to_end(&mut start)?;
-        }
-        let start = Cursor::new(text::decode(&start).map_err(undecodable)?.into_owned());
-        Ok(Self { source: Box::new(start.chain(source)), after_cr: false, has_cr_ends: false })
+    /// The lines of `source`.
+    pub fn new(source: impl Read + Send + 'static) -> Self {
+        let source = Box::new(io::BufReader::new(text::decoder(source)));
+        Self { source, after_cr: false, has_cr_ends: false }
     }
 
     /// The next line without its end; `None` after the last.
@@ -90,8 +72,8 @@ mod tests {
                 .collect()
         };
         let bytes = bytes.to_vec();
-        let whole = all(Input::open(Cursor::new(bytes.clone())).unwrap());
-        assert_eq!(all(Input::open(Trickle(bytes.into_iter())).unwrap()), whole);
+        let whole = all(Input::new(io::Cursor::new(bytes.clone())));
+        assert_eq!(all(Input::new(Trickle(bytes.into_iter()))), whole);
         whole
     }
 

@@ -19,12 +19,19 @@ use crate::{Verdict, note};
 /// One line, with the number of the line at which it stopped.
 pub async fn run(mut session: Session, form: Form) -> Result<Verdict> {
     let mut worst = Verdict::Good;
-    let mut input = read(|| Input::open(io::stdin())).await?;
+    let mut input = Input::new(io::stdin());
     let mut doubts = BTreeSet::new();
     for number in 1_u64.. {
         let line;
         (line, input) = read(move || Ok((input.next_line()?, input))).await?;
         let Some(line) = line else { break };
+        // Only a later word may be binary.
+        if line.iter().take_while(|byte| !byte.is_ascii_whitespace()).any(|byte| *byte == 0) {
+            bail!(
+                "line {number}: the command's name contains NUL bytes, as UTF-32 and UTF-16 without a byte order mark do; \
+                 this line and those after it were not sent. Save the file as UTF-8"
+            );
+        }
         let parsed = Line::read(&line);
         if parsed.is_ok()
             && let Some(doubt) = doubt(&line)

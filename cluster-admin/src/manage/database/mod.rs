@@ -199,16 +199,8 @@ pub fn arguments_for(number: u16, rule: &Rule) -> Vec<String> {
 
 /// A command with these arguments, for a shell. Names of keys come from clients, so they may hold anything.
 pub fn command_line(arguments: &[String]) -> String {
-    let quoted = |word: &String| {
-        if word.bytes().all(|byte| byte.is_ascii_alphanumeric() || b":._/=-".contains(&byte)) {
-            word.clone()
-        } else if word.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'\'') {
-            format!("'{word}'")
-        } else {
-            format!("$'{}'", word.as_bytes().escape_ascii())
-        }
-    };
-    format!("cluster-admin {}", arguments.iter().map(quoted).collect::<Vec<_>>().join(" "))
+    let words: Vec<_> = arguments.iter().map(|word| human::shell_word(word)).collect();
+    format!("cluster-admin {}", words.join(" "))
 }
 
 fn table(databases: &[DatabaseStatus]) -> Table {
@@ -235,7 +227,7 @@ mod tests {
         let rule = Rule::Only(["-a:", "a;b:", "cache:", "it's\x1b:"].map(String::from).into());
         assert_eq!(
             command_line(&arguments_for(0, &rule)),
-            r"cluster-admin database shard 0 --only=-a: --only 'a;b:' --only cache: --only $'it\'s\x1b:'"
+            r"cluster-admin database shard 0 '--only=-a:' --only 'a;b:' --only cache: --only $'it\'s\x1b:'"
         );
     }
 }

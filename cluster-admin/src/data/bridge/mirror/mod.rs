@@ -216,7 +216,7 @@ impl Mirror {
         Ok(Self {
             data: Data { tables, definitions: Definitions::default() },
             filter: Filter { rules, left_out: KeySet::default(), libraries_left_out: Vec::new() },
-            translator: Translator::new(rules.abilities.flavour, super::random_id()?),
+            translator: Translator::new(rules.abilities.flavour, super::random_id()),
             stale: Stale::default(),
             replaced: Vec::new(),
             held: Held::new(directory),

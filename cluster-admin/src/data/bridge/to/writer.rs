@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail, ensure};
 use carousel_client::Reply;
 use carousel_protocol::Database;
+use carousel_protocol::text::printable;
 use carousel_store::{EntryRef, rdb};
 use tokio::runtime::Runtime;
 
@@ -164,7 +165,7 @@ impl Writer {
                             is_allowed,
                             "another process answers at the target's address, and has keys that the source lacks, such as \"{}\". \
                              To delete them, start the bridge with --replace",
-                            key.escape_ascii()
+                            printable(key)
                         );
                         self.values.push(number, key, &[b"DEL", key]);
                         deleted += 1;
@@ -193,11 +194,7 @@ impl Writer {
                 // The search modules pass a definition on to the other primaries.
                 Command::CreateIndex(_) | Command::AddAlias { .. } => {
                     if let Reply::Error(text) = self.runtime.block_on(destination.call(&args))? {
-                        bail!(
-                            "the target refuses {} {}: {text}",
-                            args[0].escape_ascii(),
-                            args[1].escape_ascii()
-                        );
+                        bail!("the target refuses {} {}: {text}", printable(args[0]), printable(args[1]));
                     }
                 }
             }

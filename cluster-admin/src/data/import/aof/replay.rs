@@ -7,6 +7,7 @@ use anyhow::{Context, Result, bail, ensure};
 use carousel_commands::{EffectSink, Exec, LogRoom, Now, PAYLOAD_BYTES_MAX, Tables, execute};
 use carousel_protocol::command_table::{CommandId as Id, CommandSpec, Flags, Group, Place, lookup};
 use carousel_protocol::resp::{ArgRange, Argv, ReplyWriter, Version, parse_reply};
+use carousel_protocol::text::printable;
 use carousel_protocol::{Database, ShardId, key_slot};
 use carousel_store::rdb::file::{FileWriter, Record};
 use carousel_store::{KeyHasher, KeyRef, rdb};
@@ -71,7 +72,7 @@ impl Replay {
             }
             Record::Unsupported { database, key, type_name } => self.leave_out(format!(
                 "key \"{}\" in database {database}: Carousel does not have the type {type_name}",
-                key.escape_ascii()
+                printable(key)
             )),
             Record::Library(source) => self.add_library(source),
             Record::Aux { .. } => {}
@@ -102,7 +103,7 @@ impl Replay {
             (Step::Unknown | Step::DropsSlots | Step::Indexes, _) | (_, None) => {
                 self.leave_out(format!(
                     "Carousel does not import {}",
-                    args[0].to_ascii_uppercase().escape_ascii()
+                    printable(args[0].to_ascii_uppercase())
                 ));
             }
             (_, Some(spec)) if reads_clock(spec, &args) => self.write_now(spec, &args)?,
@@ -120,7 +121,7 @@ impl Replay {
             for entry in table.iter().map(KeyRef::expect_plain) {
                 payload.clear();
                 let fits = rdb::save(entry.value(), &mut payload, PAYLOAD_BYTES_MAX);
-                ensure!(fits, "key \"{}\" is too large", entry.key().escape_ascii());
+                ensure!(fits, "key \"{}\" is too large", printable(entry.key()));
                 writer.key(database.get().into(), entry.key(), entry.expire_at_ms(), &payload)?;
             }
         }
@@ -163,7 +164,7 @@ impl Replay {
                 }
                 rdb::functions::load(payload)?.iter().for_each(|source| self.add_library(source));
             }
-            (name, _) => self.leave_out(format!("Carousel does not have FUNCTION {}", name.escape_ascii())),
+            (name, _) => self.leave_out(format!("Carousel does not have FUNCTION {}", printable(name))),
         }
         Ok(())
     }
@@ -226,7 +227,7 @@ impl Replay {
         if out.starts_with(b"-")
             && let Ok(Some((reply, _))) = parse_reply(&out)
         {
-            let key = first_key(spec, args).escape_ascii();
+            let key = printable(first_key(spec, args));
             let error = reply.as_error().unwrap_or_default();
             self.leave_out(format!("{} of key \"{key}\" failed: {error}", spec.name));
         }

@@ -1,10 +1,11 @@
 //! What the rows of a [`PrefixSummary`] stand for.
 
 use carousel_protocol::prefixes::{Prefix, PrefixSummary, Rule};
+use carousel_protocol::text::printable;
 
 /// A prefix as operators see it.
 pub fn shown(prefix: &str) -> String {
-    if prefix.is_empty() { "(other keys)".into() } else { prefix.escape_debug().to_string() }
+    if prefix.is_empty() { "(other keys)".into() } else { printable(prefix) }
 }
 
 /// Whether every key that begins with a row's prefix counts in that row or a longer one. Other separators end a prefix only if none

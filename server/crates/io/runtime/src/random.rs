@@ -1,12 +1,11 @@
 //! Random bytes from the operating system.
 
-/// Fresh random bytes from the system.
+/// Fresh random bytes from the system. It needs no file descriptor.
 ///
 /// # Panics
 /// If the system has no randomness to give: nothing would be unique.
 pub fn random_bytes<const N: usize>() -> [u8; N] {
     let mut bytes = [0; N];
-    let mut file = std::fs::File::open("/dev/urandom").expect("/dev/urandom exists");
-    std::io::Read::read_exact(&mut file, &mut bytes).expect("/dev/urandom gives bytes");
+    getrandom::fill(&mut bytes).expect("the system gives random bytes");
     bytes
 }

@@ -1,6 +1,7 @@
 //! Reading and applying the arguments of `CONFIG SET`.
 
 use carousel_protocol::resp::Argv;
+use carousel_protocol::text::printable;
 
 use super::foreign::{self, ForeignSetting};
 use super::{SettingSpec, Settings, password, table};
@@ -61,7 +62,7 @@ impl SettingsChange {
         let lines =
             self.0.iter().filter_map(|(name, _)| foreign::warning(Target::find(name)?.name(), settings));
         // The values come from a client.
-        lines.map(|line| line.chars().take(WARNING_CHARS_MAX).filter(|c| !c.is_control()).collect())
+        lines.map(|line| printable(line.chars().take(WARNING_CHARS_MAX).collect::<String>()))
     }
 
     /// The first setting of the cluster secret that it names. Naming one reads both files again.

@@ -2,8 +2,9 @@
 //!
 //! It takes any text, so that files which earlier versions accepted still start a node. A malformed value gets a warning.
 
+use carousel_protocol::size::parse_memory;
+
 use super::Settings;
-use super::values::parse_memory;
 
 pub(super) const NAME: &str = "maxmemory-clients";
 

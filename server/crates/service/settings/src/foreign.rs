@@ -7,8 +7,9 @@
 use std::collections::BTreeMap;
 
 use Values::{Integer, Memory, OneOf, Primary, SomeOf, Text, YesNo};
+use carousel_protocol::size::parse_memory;
 
-use super::values::{NOT_AN_INTEGER, NOT_MEMORY, parse_integer, parse_memory, within};
+use super::values::{NOT_AN_INTEGER, NOT_MEMORY, parse_integer, within};
 use super::{Settings, client_memory};
 
 /// A setting of Redis that Carousel does not have.

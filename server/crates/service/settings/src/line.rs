@@ -1,7 +1,7 @@
 //! One line of a settings file: its words, and the characters in it that editors and web pages bring in.
 
 use carousel_protocol::resp;
-use carousel_protocol::text::{Quotes, find_odd_space, replace_odd_spaces};
+use carousel_protocol::text::{Quotes, find_odd_space, printable, replace_odd_spaces};
 
 use super::users::shown_line;
 use super::{password, split_words};
@@ -48,10 +48,8 @@ pub(super) fn shown(line: &[u8]) -> String {
         Err(error) => {
             // Single-byte encodings have their no-break space at 0xA0.
             let words = error.as_bytes().split(|byte| byte.is_ascii_whitespace() || *byte == 0xA0);
-            let kept = shown_line(
-                words.map(|word| word.escape_ascii().to_string() + " ").collect::<String>().trim(),
-            );
-            if kept.ends_with(" ...") { kept } else { line.trim_ascii().escape_ascii().to_string() }
+            let kept = shown_line(words.map(|word| printable(word) + " ").collect::<String>().trim());
+            if kept.ends_with(" ...") { kept } else { printable(line.trim_ascii()) }
         }
     }
 }
@@ -60,7 +58,7 @@ pub(super) fn shown(line: &[u8]) -> String {
 pub(super) fn explain(line: &[u8], reason: String) -> String {
     if line.contains(&0) {
         // The reason would show a password, because the setting's name is not recognised.
-        return "the line contains NUL bytes, as UTF-16 does. Save the whole file as UTF-8".into();
+        return "the line contains NUL bytes, as UTF-32 and UTF-16 without a byte order mark do. Save the whole file as UTF-8".into();
     }
     match find_odd_space(line, Quotes::Ignore) {
         Some(space) => format!("{reason}; the line contains {space}"),

@@ -212,8 +212,7 @@ impl Loader<'_> {
 
     /// Takes the content of a file, which errors call `shown`.
     fn text(&mut self, shown: &str, file: &[u8], depth: u8) -> Result<(), SettingsError> {
-        let text = text::decode(file)
-            .map_err(|error| SettingsError { place: shown.into(), reason: format!("the file {error}") })?;
+        let text = text::decode(file);
         for (bytes, number) in text::lines(&text).zip(1..) {
             let place = format!("{shown} line {number}");
             let fail = |reason| SettingsError { place: place.clone(), reason: line::explain(bytes, reason) };

@@ -1,6 +1,6 @@
 //! The value of `client-output-buffer-limit`.
 
-use super::values::parse_memory;
+use carousel_protocol::size::parse_memory;
 
 /// When a client that does not read its replies is cut off. Zeros stand for no limit.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]

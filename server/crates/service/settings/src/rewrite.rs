@@ -1,16 +1,15 @@
 //! `CONFIG REWRITE`: the values in force, back into the file that they came from.
 
 use std::collections::BTreeSet;
-use std::io::Write;
-use std::os::unix::fs::OpenOptionsExt as _;
-use std::path::Path;
 
-use carousel_protocol::text::{self, Encoding, TextError, lines};
+use carousel_protocol::text::{self, lines};
+use carousel_wal::DiskStorage;
+use carousel_wal::storage::{Storage, replace_file_keeping_mode};
 
 use super::words::quote_password;
 use super::{Kind, SettingSpec, Settings, TABLE, foreign, line, quote_word, renames, split_words, table};
 
-/// Why the file was not rewritten; the file is as it was.
+/// Why the file was not rewritten. It has the old or the new content.
 #[derive(Debug, thiserror::Error)]
 pub enum RewriteError {
     /// The node runs without one.
@@ -23,42 +22,32 @@ pub enum RewriteError {
 
 /// Writes the values in force into the file that they came from. Blocks on the disk.
 ///
-/// Comments, order, unknown lines, the encoding and the kind of line end stay. The new file replaces the old one as a whole.
+/// Comments, order, unknown lines, the kind of line end and the mode stay. The new file is in UTF-8, and replaces the old one durably.
 pub fn rewrite_file(settings: &Settings) -> Result<(), RewriteError> {
+    rewrite_on(&DiskStorage, settings)
+}
+
+fn rewrite_on(storage: &impl Storage, settings: &Settings) -> Result<(), RewriteError> {
     // Two rewrites at once would share the temporary file.
     static WRITING: std::sync::Mutex<()> = std::sync::Mutex::new(());
     let _writing = WRITING.lock();
     let path = settings.config_file.as_deref().ok_or(RewriteError::NoFile)?;
-    let content = rewrite_encoded(&std::fs::read(path)?, settings)
-        .map_err(|error| std::io::Error::other(format!("the file {error}")))?;
-    replace(path, &content)?;
+    // Not through `storage`, which would map a file that an editor may shorten meanwhile.
+    let text = text::decode(&std::fs::read(path)?);
+    replace_file_keeping_mode(storage, path, &rewrite_with_line_ends(&text, settings))?;
     Ok(())
 }
 
-/// As [`rewrite`], in the encoding of the file and with the line end of its first line.
-fn rewrite_encoded(file: &[u8], settings: &Settings) -> Result<Vec<u8>, TextError> {
-    let text = text::decode(file)?;
-    let line_end: &[u8] = match &text[lines(&text).next().map_or(0, <[u8]>::len)..] {
+/// As [`rewrite`], with the line end of the text's first line.
+fn rewrite_with_line_ends(text: &[u8], settings: &Settings) -> Vec<u8> {
+    let line_end: &[u8] = match &text[lines(text).next().map_or(0, <[u8]>::len)..] {
         [b'\r', b'\n', ..] => b"\r\n",
         [b'\r', ..] => b"\r",
         _ => b"\n",
     };
-    let rewritten = rewrite(&text, settings);
+    let rewritten = rewrite(text, settings);
     let ended: Vec<_> = lines(&rewritten).flat_map(|line| [line, line_end]).collect();
-    Ok(Encoding::detect(file)?.encode(&ended.concat()))
-}
-
-fn replace(path: &Path, content: &[u8]) -> std::io::Result<()> {
-    let mut name = path.as_os_str().to_owned();
-    name.push(".new");
-    let successor = Path::new(&name);
-    // It may hold passwords, so nobody else may open it before it has the mode of the old file.
-    let mut file =
-        std::fs::File::options().write(true).create(true).truncate(true).mode(0o600).open(successor)?;
-    file.set_permissions(std::fs::metadata(path)?.permissions())?;
-    file.write_all(content)?;
-    file.sync_all()?;
-    std::fs::rename(successor, path)
+    ended.concat()
 }
 
 /// The text of the file with the values in force: the first line of a setting gets its value, later ones of the same
@@ -171,6 +160,13 @@ fn directive(spec: &SettingSpec, settings: &Settings) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::fs::Permissions;
+    use std::os::unix::fs::PermissionsExt as _;
+    use std::path::{Path, PathBuf};
+
+    use carousel_wal::storage::memory::MemoryStorage;
+    use carousel_wal::storage::replace_file;
+
     use super::*;
     use crate::{Invocation, invoke};
 
@@ -214,6 +210,40 @@ mod tests {
         let settings = Settings { requirepass: "new".into(), ..Settings::default() };
         let text = "requirepass old\nuser default on #00 ~* &* +@all\n";
         assert_eq!(rewrite(text, &settings), "requirepass new\n");
+    }
+
+    /// A file with this content, and settings that came from it and have changed since.
+    fn changed_file(dir: &Path, content: &[u8]) -> (PathBuf, Settings) {
+        let path = dir.join("c.conf");
+        std::fs::write(&path, content).unwrap();
+        (path.clone(), Settings { config_file: Some(path), maxclients: 77, ..Settings::default() })
+    }
+
+    #[test]
+    fn a_rewritten_file_outlasts_a_power_loss() {
+        let dir = tempfile::tempdir().unwrap();
+        let (path, settings) = changed_file(dir.path(), b"maxclients 5\n");
+        for seed in 0..50 {
+            let storage = MemoryStorage::new(seed);
+            storage.create_dir(dir.path()).unwrap();
+            dir.path().ancestors().for_each(|dir| storage.sync_dir(dir).unwrap());
+            replace_file(&storage, &path, b"maxclients 5\n").unwrap();
+            rewrite_on(&storage, &settings).unwrap();
+            storage.lose_power();
+            assert_eq!(&*storage.map(&path).unwrap(), b"maxclients 77\n", "seed {seed}");
+        }
+    }
+
+    #[test]
+    fn a_rewritten_file_is_in_utf8_and_keeps_its_mode_and_line_ends() {
+        let dir = tempfile::tempdir().unwrap();
+        let utf16: Vec<_> = "\u{FEFF}# \u{E9}\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
+        let (path, settings) = changed_file(dir.path(), &utf16);
+        std::fs::set_permissions(&path, Permissions::from_mode(0o640)).unwrap();
+        rewrite_file(&settings).unwrap();
+        let text = std::fs::read_to_string(&path).unwrap();
+        assert!(text.starts_with("# \u{E9}\r\n") && text.ends_with("maxclients 77\r\n"), "{text:?}");
+        assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, 0o640);
     }
 
     #[test]

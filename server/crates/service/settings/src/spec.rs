@@ -1,7 +1,9 @@
 //! A row of the settings table, and reading and writing a value by its row.
 
+use carousel_protocol::size::parse_memory;
+
 use super::Settings;
-use super::values::{NOT_AN_INTEGER, NOT_MEMORY, memory, parse_integer, parse_memory, within};
+use super::values::{NOT_AN_INTEGER, NOT_MEMORY, memory, parse_integer, within};
 
 /// One setting.
 pub struct SettingSpec {

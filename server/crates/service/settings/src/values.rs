@@ -18,24 +18,7 @@ pub(super) fn parse_integer(text: &str) -> Option<i128> {
     (value.to_string() == text).then_some(i128::from(value))
 }
 
-/// A number of bytes with Redis' units: `k` is 1000, `kb` 1024, and so on.
-pub(super) fn parse_memory(text: &str) -> Option<u64> {
-    let digits = text.bytes().take_while(u8::is_ascii_digit).count();
-    let (number, unit) = text.split_at(digits);
-    let factor = match unit.to_ascii_lowercase().as_str() {
-        "" | "b" => 1,
-        "k" => 1000,
-        "kb" => 1 << 10,
-        "m" => 1_000_000,
-        "mb" => 1 << 20,
-        "g" => 1_000_000_000,
-        "gb" => 1 << 30,
-        _ => return None,
-    };
-    number.parse::<u64>().ok()?.checked_mul(factor)
-}
-
-/// As [`parse_memory`] reads it, in the greatest unit that leaves no rest.
+/// As [`carousel_protocol::size::parse_memory`] reads it, in the greatest unit that leaves no rest.
 pub(super) fn memory(bytes: u64) -> String {
     let units = [(1 << 30, "gb"), (1 << 20, "mb"), (1 << 10, "kb")];
     match units.iter().find(|(size, _)| bytes >= *size && bytes.is_multiple_of(*size)) {
@@ -57,6 +40,8 @@ pub(super) fn no_space(value: &str) -> Result<(), String> {
 
 #[cfg(test)]
 mod tests {
+    use carousel_protocol::size::parse_memory;
+
     use super::*;
 
     #[test]

@@ -62,10 +62,10 @@ fn unquote<'a>(text: &'a str, quote: char, word: &mut Vec<u8>) -> Option<&'a str
 
 /// What an escape at the start of `text` stands for, and its length.
 fn escape(text: &str) -> Option<(Vec<u8>, usize)> {
-    if let Some(hex) = text.strip_prefix("\\x").and_then(|rest| rest.get(..2))
-        && hex.bytes().all(|digit| digit.is_ascii_hexdigit())
+    if let Some(digits) = text.strip_prefix("\\x").and_then(|rest| rest.get(..2))
+        && let Ok(byte) = hex::decode(digits)
     {
-        return Some((vec![u8::from_str_radix(hex, 16).ok()?], 4));
+        return Some((byte, 4));
     }
     let c = text[1..].chars().next()?;
     let mut utf8 = [0; 4];

@@ -1,7 +1,7 @@
 //! [`Storage`] on the real file system.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, IoSlice, Read};
+use std::io::{self, IoSlice};
 use std::ops::Deref;
 use std::path::Path;
 
@@ -19,6 +19,12 @@ pub struct DiskStorage;
 /// A file of the real file system.
 #[derive(Debug)]
 pub struct DiskFile(File);
+
+impl From<File> for DiskFile {
+    fn from(file: File) -> Self {
+        Self(file)
+    }
+}
 
 /// A mapped file. An empty one is not mapped: the kernel refuses that.
 #[derive(Debug)]
@@ -117,6 +123,10 @@ impl Storage for DiskStorage {
         private::restrict(path)
     }
 
+    fn copy_mode(&self, from: &Path, to: &Path) -> io::Result<()> {
+        fs::set_permissions(to, fs::metadata(from)?.permissions())
+    }
+
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
         let names = fs::read_dir(dir)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
         let mut names: Vec<String> = names.collect::<io::Result<_>>()?;
@@ -195,7 +205,7 @@ impl Storage for DiskStorage {
     }
 
     fn random(&self, out: &mut [u8]) -> io::Result<()> {
-        File::open("/dev/urandom")?.read_exact(out)
+        Ok(getrandom::fill(out)?)
     }
 
     fn mount_id(&self, path: &Path) -> Option<String> {

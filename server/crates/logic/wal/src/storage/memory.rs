@@ -66,7 +66,7 @@ struct Disk {
     faults: Faults,
     dead: bool,
     boot: u64,
-    dice: u64,
+    random: fastrand::Rng,
     changes: u64,
     syncs: u64,
     written_back: Vec<Range<u64>>,
@@ -200,7 +200,7 @@ impl MemoryStorage {
             faults: Faults::default(),
             dead: false,
             boot: 1,
-            dice: seed ^ 0x9e37_79b9_7f4a_7c15,
+            random: fastrand::Rng::with_seed(seed),
             changes: 0,
             syncs: 0,
             written_back: Vec::new(),
@@ -251,9 +251,9 @@ impl MemoryStorage {
         let mut disk = self.disk();
         disk.boot += 1;
         disk.lose_names();
-        let Disk { inodes, dice, .. } = &mut *disk;
+        let Disk { inodes, random, .. } = &mut *disk;
         for inode in inodes {
-            inode.lose_power(dice);
+            inode.lose_power(random);
         }
     }
 
@@ -293,15 +293,6 @@ impl MemoryStorage {
     }
 }
 
-/// The next of a sequence of well mixed numbers (splitmix64).
-fn roll(dice: &mut u64) -> u64 {
-    *dice = dice.wrapping_add(0x9e37_79b9_7f4a_7c15);
-    let mut mixed = *dice;
-    mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    mixed ^ (mixed >> 31)
-}
-
 impl Inode {
     fn synced_copy(&self) -> Self {
         Self {
@@ -312,9 +303,9 @@ impl Inode {
         }
     }
 
-    fn lose_power(&mut self, dice: &mut u64) {
+    fn lose_power(&mut self, random: &mut fastrand::Rng) {
         // Sometimes everything got there, sometimes nothing, mostly some of it.
-        let keep_of_8 = [0, 2, 4, 6, 7, 8][(roll(dice) % 6) as usize];
+        let keep_of_8 = [0, 2, 4, 6, 7, 8][random.usize(..6)];
         let mut content = std::mem::take(&mut self.stable);
         for pending in self.pending.drain(..) {
             match pending {
@@ -323,7 +314,7 @@ impl Inode {
                     let mut from = 0;
                     while from < bytes.len() {
                         let to = bytes.len().min(from + SECTOR_BYTES - (offset + from) % SECTOR_BYTES);
-                        if roll(dice) % 8 < keep_of_8 {
+                        if random.u8(..8) < keep_of_8 {
                             apply(&mut content, offset + from, &bytes[from..to]);
                         }
                         from = to;
@@ -362,7 +353,7 @@ impl Disk {
     /// A change that happens as a whole or not at all: a dying process makes it or not.
     fn change<T>(&mut self, make: impl FnOnce(&mut Self) -> io::Result<T>) -> io::Result<T> {
         if self.begin_change()? {
-            if roll(&mut self.dice).is_multiple_of(2) {
+            if self.random.bool() {
                 make(self)?;
             }
             return Err(io::Error::other("the process died"));
@@ -410,10 +401,10 @@ impl Disk {
         for dir in dirs {
             let of_dir: Vec<_> = changes.iter().filter(|change| change.dir() == dir).collect();
             // Some file systems keep the order of all changes of a directory, and some that of each name.
-            let is_ordered = roll(&mut self.dice).is_multiple_of(2);
+            let is_ordered = self.random.bool();
             let groups = if is_ordered { vec![of_dir] } else { by_name(&of_dir) };
             for group in groups {
-                let kept = (roll(&mut self.dice) % (group.len() as u64 + 1)) as usize;
+                let kept = self.random.usize(..=group.len());
                 group[..kept].iter().for_each(|change| change.apply(&mut names));
             }
         }
@@ -441,7 +432,7 @@ impl StorageFile for MemoryFile {
         }
         bytes.truncate(room);
         if dies {
-            let kept = roll(&mut disk.dice) as usize % (bytes.len() + 1);
+            let kept = disk.random.usize(..=bytes.len());
             bytes.truncate(kept);
         }
         let count = bytes.len();
@@ -638,7 +629,7 @@ impl Storage for MemoryStorage {
 
     fn random(&self, out: &mut [u8]) -> io::Result<()> {
         let mut disk = self.disk();
-        out.iter_mut().for_each(|byte| *byte = roll(&mut disk.dice) as u8);
+        disk.random.fill(out);
         Ok(())
     }
 

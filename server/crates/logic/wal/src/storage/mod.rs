@@ -63,6 +63,10 @@ pub trait Storage: Clone + Debug + Send + Sync + 'static {
     fn restrict(&self, _path: &Path) -> io::Result<()> {
         Ok(())
     }
+    /// Gives the file `to` the mode of the file `from`.
+    fn copy_mode(&self, _from: &Path, _to: &Path) -> io::Result<()> {
+        Ok(())
+    }
     /// The names in a directory, sorted.
     fn list(&self, dir: &Path) -> io::Result<Vec<String>>;
     /// Creates an empty file; an older one of that name is replaced.
@@ -110,18 +114,48 @@ pub fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
-/// Puts `content` in place of the file at `path`, durably: after a crash there is the old or the new content.
+/// Puts `content` in place of the file at `path`, durably: after a crash there is the old or the new content. Only its owner can
+/// read the new file.
 pub fn replace_file<S: Storage>(storage: &S, path: &Path, content: &[u8]) -> io::Result<()> {
-    const STEP_BYTES: usize = 64 << 10;
     let temporary = temporary(path);
-    let file = storage.create_file(&temporary)?;
+    let file = write_new(storage, &temporary, content)?;
+    publish_file(storage, &file, &temporary, path)
+}
+
+/// As [`replace_file`], but the new file gets the mode of the old one, which must exist.
+pub fn replace_file_keeping_mode<S: Storage>(storage: &S, path: &Path, content: &[u8]) -> io::Result<()> {
+    let temporary = temporary(path);
+    let file = write_new(storage, &temporary, content)?;
+    storage.copy_mode(path, &temporary)?;
+    publish_file(storage, &file, &temporary, path)
+}
+
+/// Gives a complete `file`, which has the name `temporary`, the name `path` in the same directory. Both its content and its name are
+/// durable afterwards. After an error it may have either name.
+pub fn publish_file<S: Storage>(
+    storage: &S,
+    file: &S::File,
+    temporary: &Path,
+    path: &Path,
+) -> io::Result<()> {
+    file.sync_data()?;
+    storage.rename(temporary, path)?;
+    storage.sync_dir(parent_of(path))
+}
+
+/// The directory that holds `path`.
+pub fn parent_of(path: &Path) -> &Path {
+    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}
+
+fn write_new<S: Storage>(storage: &S, path: &Path, content: &[u8]) -> io::Result<S::File> {
+    const STEP_BYTES: usize = 64 << 10;
+    let file = storage.create_file(path)?;
     for (offset, part) in (0..).step_by(STEP_BYTES).zip(content.chunks(STEP_BYTES)) {
         write_all_at(&file, part, offset)?;
         give_way();
     }
-    file.sync_data()?;
-    storage.rename(&temporary, path)?;
-    storage.sync_dir(path.parent().expect("a file in a directory"))
+    Ok(file)
 }
 
 /// Writes all of `bytes`, in as many calls as it takes.

@@ -1,15 +1,16 @@
 //! The files with users: `users` in the data directory, and the operator's `aclfile`.
 
 use std::collections::BTreeSet;
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, ErrorKind, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::fs;
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use carousel_acl::file::{self, Definitions};
 use carousel_cluster::config::Users;
 use carousel_protocol::text;
 use carousel_settings::{Settings, SettingsError};
+use carousel_wal::DiskStorage;
+use carousel_wal::storage::replace_file;
 use serde::{Deserialize, Serialize};
 
 use crate::catalog::error::StoreError;
@@ -78,7 +79,7 @@ pub(crate) fn declared(settings: &Settings) -> Result<Definitions, SettingsError
     let place = &settings.aclfile;
     let fail = |reason| SettingsError { place: place.clone(), reason };
     let bytes = fs::read(place).map_err(|error| fail(format!("cannot read aclfile: {error}")))?;
-    let text = text::decode(&bytes).map_err(|error| fail(format!("aclfile {error}")))?;
+    let text = text::decode(&bytes);
     let (users, warnings) = file::parse(&text, settings.new_users_have_all_channels())
         .map_err(|(line, reason)| SettingsError { place: format!("{place}:{line}"), reason })?;
     for (line, warning) in warnings {
@@ -90,15 +91,7 @@ pub(crate) fn declared(settings: &Settings) -> Result<Definitions, SettingsError
 /// Replaces a file atomically and durably. Only its owner can read it.
 pub(super) async fn replace(path: PathBuf, content: Vec<u8>) -> Result<(), StoreError> {
     let shown = path.display().to_string();
-    let write = move || {
-        let temporary = format!("{}.tmp", path.display());
-        let mut file =
-            OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
-        file.write_all(&content)?;
-        file.sync_data()?;
-        fs::rename(&temporary, &path)?;
-        File::open(path.parent().expect("the path is absolute"))?.sync_all()
-    };
+    let write = move || replace_file(&DiskStorage, &path, &content);
     let written: io::Result<()> =
         tokio::task::spawn_blocking(write).await.unwrap_or_else(|error| Err(error.into()));
     written.map_err(|error| StoreError::UserFile { shown, error })

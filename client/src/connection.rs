@@ -171,7 +171,7 @@ impl Connection {
                 None => ask(&[b"HELLO", b"3"]).await?,
             };
             match reply {
-                // An old server: RESP2 then.
+                // A Redis before 6.0, or one without `HELLO`: RESP2 then.
                 Reply::Error(text)
                     if text.starts_with("ERR unknown command") || text.starts_with("NOPROTO") => {}
                 Reply::Error(text) => return Err(text),

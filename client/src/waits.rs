@@ -20,7 +20,7 @@ use crate::pool::Pool;
 /// How long a poll blocks. A node that has gone silent is noticed when a poll overruns this.
 const POLL_TIME: Duration = Duration::from_secs(1);
 
-/// A node that does not share waits is asked again after this long, because it may have been upgraded.
+/// A node that forbids shared waits is asked again after this long, because the user's rights may have changed.
 const PROBE_PAUSE: Duration = Duration::from_secs(30);
 
 /// How a wait has ended.
@@ -28,8 +28,8 @@ const PROBE_PAUSE: Duration = Duration::from_secs(30);
 pub(crate) enum Waited {
     /// The command's reply, which may be an error.
     Replied(Reply),
-    /// The node, its cluster or the user cannot share waits. The command needs a connection of its own.
-    Unsupported,
+    /// The user may not share waits. The command needs a connection of its own.
+    Forbidden,
     /// The connection has failed.
     Broken,
 }
@@ -56,7 +56,7 @@ struct State {
     last_id: u64,
     waiters: HashMap<u64, oneshot::Sender<Reply>>,
     poller: Option<JoinHandle<()>>,
-    /// When the node has said that it does not share waits.
+    /// When the node has said that the user may not share waits.
     refused_at: Option<Instant>,
 }
 
@@ -76,13 +76,13 @@ impl SharedWaits {
     /// Runs a `CO.WATCH` or `CO.LOCK`. Dropping the future ends the wait.
     pub(crate) async fn run(&self, command: &[&[u8]]) -> Waited {
         if lock(&self.line).as_ref().is_some_and(|line| line.is_refused()) {
-            return Waited::Unsupported;
+            return Waited::Forbidden;
         }
         let Ok(connection) = self.pool.get(0).await else { return Waited::Broken };
         let line = self.line_of(connection);
         match line.run(command).await {
             Some(reply) => Waited::Replied(reply),
-            None if line.is_refused() => Waited::Unsupported,
+            None if line.is_refused() => Waited::Forbidden,
             None => Waited::Broken,
         }
     }
@@ -103,7 +103,7 @@ impl Line {
         let id = registration.id.to_string();
         let request = [&[b"CO.WAIT", id.as_bytes()], command].concat();
         match self.connection.request(&request).await.ok()? {
-            Reply::Error(text) if lacks_waits(&text) => {
+            Reply::Error(text) if forbids_waits(&text) => {
                 self.refuse(&text);
                 None
             }
@@ -128,7 +128,7 @@ impl Line {
         loop {
             match self.poll().await {
                 Ok(Reply::Array(rows)) => self.deliver(rows),
-                Ok(Reply::Error(text)) if lacks_waits(&text) => self.refuse(&text),
+                Ok(Reply::Error(text)) if forbids_waits(&text) => self.refuse(&text),
                 Ok(other) => self.close(&format!("CO.POLL was answered with {other:?}")),
                 Err(why) => self.close(&why),
             }
@@ -202,12 +202,9 @@ fn parse_row(row: Reply) -> Option<(u64, Reply)> {
     }
 }
 
-/// Whether an error comes from a node of version 0.5.0, from one that waits for such a node's upgrade, or from a user's list of commands.
-fn lacks_waits(error: &str) -> bool {
-    let names_command = || ["'co.wait'", "'co.poll'"].iter().any(|name| error.contains(name));
-    error.starts_with("ERR unknown command")
-        || error.starts_with("ERR") && error.contains("need peer protocol")
-        || error.starts_with("NOPERM") && names_command()
+/// Whether an error says that the user may not run the commands of shared waits.
+fn forbids_waits(error: &str) -> bool {
+    error.starts_with("NOPERM") && ["'co.wait'", "'co.poll'"].iter().any(|name| error.contains(name))
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -109,6 +109,11 @@ async fn run(cli: Cli) -> anyhow::Result<Verdict> {
     let password = cli.password.or_else(|| cli.node.password().map(String::from));
     let password = password.or_else(|| std::env::var("CAROUSEL_PASSWORD").ok());
     let target = Target::new(cli.access.apply(cli.node, "--key-password")?, password);
+    let target = match cli.command {
+        // An operator needs these in the middle of an upgrade from too old a version.
+        Command::Status(_) | Command::Cli(_) => target,
+        _ => target.with_version_check(),
+    };
     match cli.command {
         Command::Create(args) => manage::membership::create(&target, &args).await,
         Command::AddNode(args) => manage::membership::add_node(&target, &args).await,

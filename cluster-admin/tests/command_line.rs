@@ -2,7 +2,7 @@
 
 use std::process::{Command, Output, Stdio};
 
-use carousel_client::mock::dead_address;
+use carousel_client::mock::{Act, MockServer, dead_address};
 
 fn run(words: &[&str]) -> Output {
     // Not `env!`: the shell of `.cargo/rustc-wrapper` drops variables whose names have a hyphen.
@@ -127,4 +127,23 @@ fn a_node_that_is_not_there_is_one_line_with_what_to_do() {
         assert!(err.starts_with("cluster-admin: "), "{words:?}: {err}");
         assert!(err.contains("cannot connect to 127.0.0.1:"), "{words:?}: {err}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_old_node_is_named_with_both_versions_and_gets_no_request() {
+    let server = MockServer::start(|_| Act::bulk(b"carousel_version:0.5.0\r\n")).await;
+    let address = server.address().to_string();
+    for words in
+        [&["rebalance"][..], &["config", "get"], &["locks"], &["database", "list"], &["create", &address]]
+    {
+        let output = run(&[&["--node", &address], words].concat());
+        let (_, err) = texts(&output);
+        assert_eq!((output.status.code(), err.lines().count()), (Some(1), 1), "{words:?}: {err}");
+        assert!(err.contains("runs Carousel 0.5.0") && err.contains("0.6.0 or later"), "{words:?}: {err}");
+    }
+    assert!(server.seen().iter().all(|seen| seen.words == "INFO server"));
+
+    assert!(run(&["--node", &address, "cli", "GET", "k"]).status.success());
+    run(&["--node", &address, "status"]);
+    assert_eq!([server.count("GET k"), server.count("CAROUSEL STATUS")], [1, 1]);
 }

@@ -35,8 +35,7 @@ pub struct ListedLock {
     pub holders: Vec<ListedEntry>,
     /// The first [`ENTRIES_SHOWN`] waiters, in the order in which they will get the lock.
     pub waiters: Vec<ListedEntry>,
-    /// The time since its holders last changed. `None` from a node of version 0.5.0.
-    #[serde(default)]
+    /// The time since its holders last changed.
     pub held_ms: Option<u64>,
 }
 
@@ -56,16 +55,12 @@ pub struct ListedEntry {
     pub ttl_ms: u32,
     /// The session was closed with `AFTERTTL`, and keeps its entries only until it expires.
     pub is_revoked: bool,
-    /// The time since it has asked for the lock. `None` from a node of version 0.5.0.
-    #[serde(default)]
+    /// The time since it has asked for the lock.
     pub age_ms: Option<u64>,
     /// The address of the client that has opened the session.
-    #[serde(default)]
     pub address: Option<String>,
     /// The name of that client's host, if it has given one.
-    #[serde(default)]
     pub host: Option<String>,
     /// The id of that client's process, if it has given one.
-    #[serde(default)]
     pub pid: Option<u64>,
 }

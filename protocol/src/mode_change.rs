@@ -133,11 +133,9 @@ pub struct ChangeEstimate {
     pub pieces: u64,
     /// The most that one node needs for a piece, beside its keys.
     pub extra_bytes: u64,
-    /// The memory of the keys that would move. Version 0.4.0 does not say.
-    #[serde(default)]
+    /// The memory of the keys that would move.
     pub moved_bytes: Option<u64>,
-    /// The part of that which would return to the homes of its databases. Version 0.5.0 does not say.
-    #[serde(default)]
+    /// The part of that which would return to the homes of its databases.
     pub returning_bytes: Option<u64>,
 }
 

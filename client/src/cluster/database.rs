@@ -14,7 +14,7 @@ use crate::{Address, ClientError};
 /// What a node says of the database's mode.
 #[derive(Clone, Copy, Default)]
 pub(super) enum Mode {
-    /// It was not asked, or its version does not tell.
+    /// It was not asked, or it refuses to tell.
     #[default]
     Unknown,
     Sharded,
@@ -55,20 +55,14 @@ impl ClusterClient {
                 false => Ok(None),
             }
         };
-        let home = connection.request(&[b"CLIENT", b"FORWARD", b"SLOT"]);
         let layout = connection.request(&[b"CLIENT", b"FORWARD", b"LAYOUT"]);
-        let (slots, home, layout) =
-            tokio::try_join!(slots, home, layout).map_err(|error| error.to_string())?;
-        // Version 0.4.0 tells only the home.
+        let (slots, layout) = tokio::try_join!(slots, layout).map_err(|error| error.to_string())?;
         let layout: Option<Database> = layout.as_bytes().and_then(|json| serde_json::from_slice(json).ok());
-        let mode = match (layout, home) {
-            (Some(layout), _) if layout.rules().is_some() => Mode::PartlySharded(layout),
-            (Some(layout), _) if layout.mixed().is_some() => Mode::Mixed,
-            (_, Reply::Null) => Mode::Sharded,
-            (_, Reply::Integer(slot)) => {
-                u16::try_from(slot).ok().and_then(SlotId::new).map_or(Mode::Unknown, Mode::Unsharded)
-            }
-            _ => Mode::Unknown,
+        let mode = match layout {
+            None => Mode::Unknown,
+            Some(layout) if layout.rules().is_some() => Mode::PartlySharded(layout),
+            Some(layout) if layout.mixed().is_some() => Mode::Mixed,
+            Some(layout) => layout.home().map_or(Mode::Sharded, Mode::Unsharded),
         };
         Ok(Layout { slots, mode })
     }

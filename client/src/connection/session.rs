@@ -64,7 +64,7 @@ impl Session {
             match self {
                 Self::Layout => return set(&[b"CLIENT", b"FORWARD", b"CLUSTER"]).await,
                 Self::Control => {}
-                // A node of 0.3.0 refuses this, and serves the database anyway if its cluster is standalone.
+                // The user may lack the right. A standalone cluster serves the database anyway.
                 _ if selection.needs_relay => _ = set(&[b"CLIENT", b"FORWARD", b"ALL"]).await,
                 _ => {}
             }

@@ -135,27 +135,16 @@ impl LockRequest {
 impl ClusterClient {
     /// `CO.OPEN`: opens a session in the slot of `key`. It ends after `ttl` (1 s to 10 min) without a ping.
     pub async fn co_open(&self, key: impl AsRef<[u8]>, ttl: Duration) -> Result<SessionId, ClientError> {
-        // A repeat leaves an empty session behind, which expires.
-        let args = Args::new("CO.OPEN", key.as_ref()).number(ttl.as_millis());
-        parse(self.repeat(Lane::Primary, &args).await?, "a session id", wire::bytes).map(SessionId)
+        self.open(&Args::new("CO.OPEN", key.as_ref()).number(ttl.as_millis())).await
     }
 
     /// `CO.OPEN ... NOFLUSH`: as [`Self::co_open`], for a session that outlives a flush with its locks.
-    ///
-    /// While the cluster has a node of 0.3.0 or older, this opens a plain session.
     pub async fn co_open_no_flush(
         &self,
         key: impl AsRef<[u8]>,
         ttl: Duration,
     ) -> Result<SessionId, ClientError> {
-        let args = Args::new("CO.OPEN", key.as_ref()).number(ttl.as_millis()).arg("NOFLUSH");
-        match self.repeat(Lane::Primary, &args).await {
-            Err(ClientError::Refused { text, .. }) if lacks_no_flush(&text) => {
-                tracing::debug!(text, "opening a session that a flush ends");
-                self.co_open(key, ttl).await
-            }
-            answer => parse(answer?, "a session id", wire::bytes).map(SessionId),
-        }
+        self.open(&Args::new("CO.OPEN", key.as_ref()).number(ttl.as_millis()).arg("NOFLUSH")).await
     }
 
     /// `CO.PING`: restarts the session's ttl and returns it. The server may forget the requests up to `ack`.
@@ -291,7 +280,7 @@ impl ClusterClient {
         parse(self.repeat(Lane::Primary, &args).await?, "0 or 1", wire::flag)
     }
 
-    /// Opens a session that the list of locks shows with this process, if the cluster can store that.
+    /// Opens a session that the list of locks shows with this process.
     pub(super) async fn open_for_process(
         &self,
         key: &[u8],
@@ -301,9 +290,15 @@ impl ClusterClient {
         let args = Args::new("CO.OPEN", key).number(ttl.as_millis());
         let args = if outlives_flush { args.arg("NOFLUSH") } else { args };
         let args = args.option("HOST", HOST.as_ref()).arg("PID").number(std::process::id());
-        match self.repeat(Lane::Primary, &args).await {
-            Err(error) if error.kind() == "ERR" && outlives_flush => self.co_open_no_flush(key, ttl).await,
-            Err(error) if error.kind() == "ERR" => self.co_open(key, ttl).await,
+        self.open(&args).await
+    }
+
+    async fn open(&self, args: &Args) -> Result<SessionId, ClientError> {
+        // A repeat leaves an empty session behind, which expires.
+        match self.repeat(Lane::Primary, args).await {
+            Err(ClientError::Refused { address, text }) if is_from_old_server(&text) => {
+                Err(too_old(address, &text))
+            }
             answer => parse(answer?, "a session id", wire::bytes).map(SessionId),
         }
     }
@@ -321,12 +316,15 @@ impl ClusterClient {
             Some((address, Waited::Replied(Reply::Error(text)))) if is_final(&text) => {
                 Err(ClientError::Refused { address, text })
             }
+            Some((address, Waited::Replied(Reply::Error(text)))) if is_from_old_server(&text) => {
+                Err(too_old(address, &text))
+            }
             None | Some((_, Waited::Broken | Waited::Replied(Reply::Error(_)))) => {
                 tokio::time::sleep(RETRY_PAUSE).await;
                 self.repeat(Lane::Primary, at_once).await
             }
             Some((address, Waited::Replied(reply))) => Ok((address, reply)),
-            Some((_, Waited::Unsupported)) => {
+            Some((_, Waited::Forbidden)) => {
                 self.repeat(Lane::Blocking { time: time.alone }, &with_block(args, time.alone)).await
             }
         }
@@ -351,10 +349,17 @@ impl ClusterClient {
     }
 }
 
-/// Whether an error of `CO.OPEN` comes from a node without `NOFLUSH`, or from one that waits for such a node's upgrade.
-fn lacks_no_flush(error: &str) -> bool {
-    error.starts_with("ERR wrong number of arguments")
-        || error.starts_with("ERR") && error.contains("NOFLUSH")
+/// Whether an error of `CO.OPEN` or `CO.WAIT` says that the server, or another member of its cluster, lacks the command or an option.
+fn is_from_old_server(error: &str) -> bool {
+    let starts = ["ERR unknown command", "ERR syntax error", "ERR wrong number of arguments"];
+    starts.iter().any(|start| error.starts_with(start)) || error.contains("need peer protocol")
+}
+
+fn too_old(address: Address, error: &str) -> ClientError {
+    let text = format!(
+        "ERR this client's coordination needs Carousel 0.6.0 or later on all nodes; the server answers: {error}"
+    );
+    ClientError::Refused { address, text }
 }
 
 pub(super) fn exec_args(key: &[u8], once: Option<Once<'_>>, clauses: Args) -> Args {

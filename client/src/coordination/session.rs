@@ -36,8 +36,6 @@ impl SessionOptions {
 
     /// The session and its locks outlive `FLUSHDB`, `FLUSHALL` and `SWAPDB`, so clearing a cache does not give a lock a second
     /// holder. A flush still deletes its ephemeral keys, and the session's state does not show that.
-    ///
-    /// This has no effect in slots that the session first uses while the cluster has a node of 0.3.0 or older.
     pub fn no_flush(self) -> Self {
         Self { outlives_flush: true, ..self }
     }

@@ -18,12 +18,11 @@ pub struct Check {
 }
 
 impl Feed {
-    /// Asks each shard once, about positions of the source with that id. A source that is too old to know has lost nothing.
+    /// Asks each shard once, about positions of the source with that id.
     pub fn check(&self, source: &str, positions: &Positions) -> impl Future<Output = Check> + use<> {
         let mut asked = JoinSet::new();
         let id = self.sources.id.clone();
-        let has_checks = self.sources.has_checks;
-        for (node, &count) in self.sources.nodes.iter().filter(|_| has_checks) {
+        for (node, &count) in &self.sources.nodes {
             let mut shares = vec![Vec::new(); count.into()];
             positions
                 .iter()
@@ -42,7 +41,7 @@ impl Feed {
             let restarts: Positions = pages.iter().flat_map(|page| page.restarts.iter()).collect();
             let answered: Positions = pages.iter().flat_map(|page| page.judged.iter()).collect();
             let lost = pages.iter().flat_map(|page| page.lost.iter()).collect();
-            Check { lost, is_complete: !has_checks || answered.has_all(), restarts }
+            Check { lost, is_complete: answered.has_all(), restarts }
         }
     }
 }

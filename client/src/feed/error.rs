@@ -10,7 +10,7 @@ pub enum FeedError {
     /// The user lacks a permission, or a reply is malformed.
     #[error("{0}")]
     Refused(String),
-    /// Some node runs a version without feeds.
+    /// The server has no feeds: it is not Carousel, or its `CAROUSEL` command is disabled.
     #[error("{0}")]
     Unsupported(String),
     /// The cursor is of another cluster than the node at this address.

@@ -114,9 +114,7 @@ fn refusal(address: &Address, text: &str) -> FeedError {
     let said = format!("{address} answers {text}");
     match text.split(' ').next() {
         Some("NOPERM" | "NOAUTH") => FeedError::Refused(said),
-        _ if text.starts_with("ERR unknown") || text.contains("need peer protocol") => {
-            FeedError::Unsupported(said)
-        }
+        _ if text.starts_with("ERR unknown") => FeedError::Unsupported(said),
         _ => FeedError::Unavailable(said),
     }
 }
@@ -125,8 +123,7 @@ fn parse_page(reply: Reply) -> Option<Page> {
     let Reply::Array(mut items) = reply else { return None };
     let Reply::Bulk(entries) = std::mem::replace(items.get_mut(7)?, Reply::Null) else { return None };
     let number = |at: usize| u64::try_from(items[at].as_integer()?).ok();
-    let positions = |at: usize| Positions::decode(items[at].as_bytes()?);
-    let if_sent = |at: usize| if at < items.len() { positions(at) } else { Some(Positions::default()) };
+    let positions = |at: usize| Positions::decode(items.get(at)?.as_bytes()?);
     Some(Page {
         source: items[0].as_str()?.into(),
         members: number(1)?,
@@ -135,7 +132,7 @@ fn parse_page(reply: Reply) -> Option<Page> {
         heads: positions(5)?,
         restarts: positions(6)?,
         entries: entries.into(),
-        lost: if_sent(8)?,
-        judged: if_sent(9)?,
+        lost: positions(8)?,
+        judged: positions(9)?,
     })
 }

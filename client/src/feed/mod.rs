@@ -165,7 +165,7 @@ impl Feed {
             let positions = self.sequencer.positions();
             let check = self.check(&self.sources.id, &positions);
             self.tasks.spawn(async { Done::Check(positions, check.await) });
-            // The last answer may have come from a node that did not know of a change yet. And an upgraded source can be checked.
+            // The last answer may have come from a node that did not know of a change yet.
             self.sources_due.get_or_insert(now);
         }
         if !self.is_asking_sources && self.sources_due.take_if(|due| *due <= now).is_some() {

@@ -98,51 +98,47 @@ async fn a_slot_in_which_the_session_owns_nothing_is_closed_and_opened_again() {
 }
 
 #[tokio::test]
-async fn a_plain_session_is_opened_only_if_the_cluster_lacks_noflush() {
-    for (refusal, falls_back) in [
-        ("ERR wrong number of arguments for 'co.open' command", true),
-        ("ERR Sessions with NOFLUSH need peer protocol 8, but this cluster still uses 7", true),
-        ("OOM command not allowed", false),
-    ] {
-        let server = whole(move |seen| match seen.words.as_str() {
-            "CO.OPEN k 1000" => Act::bulk(b"s"),
-            _ => Act::error(refusal),
-        })
-        .await;
-        let opened = client_of(&server, quick()).await.co_open_no_flush("k", ms(1000)).await;
-        assert_eq!((opened.is_ok(), server.count("CO.OPEN k 1000 NOFLUSH")), (falls_back, 1));
-    }
-}
-
-#[tokio::test]
-async fn a_watch_blocks_by_itself_if_the_cluster_cannot_share_waits() {
+async fn an_old_server_is_named_as_the_cause_and_gets_no_older_request() {
     for refusal in [
+        "ERR wrong number of arguments for 'co.open' command",
+        "ERR syntax error",
         "ERR unknown command 'CO.WAIT', with args beginning with: ",
-        "ERR CO.WAIT, CO.POLL, CO.CANCEL and the newer options of CO.WATCH need peer protocol 10, but this cluster still uses 9",
+        "ERR The options HOST and PID need peer protocol 10, but this cluster still uses 9",
     ] {
-        let answer = move |seen: &Seen| match &seen.args[0][..] {
-            b"CO.WATCH" => raw("*2\r\n:8\r\n*0\r\n"),
-            _ => Act::error(refusal),
-        };
-        let (server, client) = node(answer).await;
-        for _ in 0..2 {
-            let events = client.co_watch(&Scope::key("k"), Revision(7), None, ms(50)).await.unwrap();
-            assert_eq!(events.cursor, Revision(8));
+        let server = whole(move |_| Act::error(refusal)).await;
+        let client = client_of(&server, quick()).await;
+        let locked = Mutex::new(&Session::new(&client), "k").lock().await;
+        let watched = client.co_watch(&Scope::key("k"), Revision(7), None, ms(50)).await;
+        for error in [locked.unwrap_err().to_string(), watched.unwrap_err().to_string()] {
+            assert!(error.contains("needs Carousel 0.6.0 or later") && error.ends_with(refusal), "{error}");
         }
-        let waits = server.seen().iter().filter(|seen| seen.args[0] == b"CO.WAIT").count();
-        assert_eq!((waits, server.count("CO.WATCH k 7 BLOCK 50")), (1, 2));
+        let count = |name: &[u8]| server.seen().iter().filter(|seen| seen.args[0] == name).count();
+        assert_eq!([count(b"CO.OPEN"), count(b"CO.WATCH")], [1, 0]);
     }
 }
 
 #[tokio::test]
-async fn a_session_names_its_process_only_if_the_cluster_can_store_that() {
-    let server = whole(|seen| match seen.words.as_str() {
-        "CO.OPEN k 10000 NOFLUSH" => Act::bulk(b"plain"),
-        _ => Act::error("ERR syntax error"),
-    })
-    .await;
+async fn a_watch_blocks_by_itself_if_the_user_may_not_share_waits() {
+    let answer = |seen: &Seen| match &seen.args[0][..] {
+        b"CO.WATCH" => raw("*2\r\n:8\r\n*0\r\n"),
+        _ => Act::error("NOPERM User app has no permissions to run the 'co.wait' command"),
+    };
+    let (server, client) = node(answer).await;
+    for _ in 0..2 {
+        let events = client.co_watch(&Scope::key("k"), Revision(7), None, ms(50)).await.unwrap();
+        assert_eq!(events.cursor, Revision(8));
+    }
+    let waits = server.seen().iter().filter(|seen| seen.args[0] == b"CO.WAIT").count();
+    assert_eq!((waits, server.count("CO.WATCH k 7 BLOCK 50")), (1, 2));
+}
+
+#[tokio::test]
+async fn a_session_names_its_process() {
+    let server = whole(|_| Act::bulk(b"s")).await;
     let client = client_of(&server, quick()).await;
     let session = Session::with_options(&client, SessionOptions::default().no_flush());
-    assert_eq!(session.id_for("k").await.unwrap().0, b"plain");
-    assert!(server.seen().iter().any(|seen| seen.words.ends_with(&format!(" PID {}", std::process::id()))));
+    assert_eq!(session.id_for("k").await.unwrap().0, b"s");
+    let open = server.seen().into_iter().find(|seen| seen.args[0] == b"CO.OPEN").unwrap().words;
+    assert!(open.starts_with("CO.OPEN k 10000 NOFLUSH "), "{open}");
+    assert!(open.ends_with(&format!(" PID {}", std::process::id())), "{open}");
 }

@@ -7,17 +7,16 @@ use carousel_protocol::{Database, SlotId};
 
 use super::*;
 
-/// Two nodes of a standalone cluster. The second is primary of slot 7 only. `home` answers `CLIENT FORWARD SLOT`.
-async fn standalone(home: Act) -> [MockServer; 2] {
-    standalone_with(home, Act::error("ERR syntax error")).await
+fn layout_of(database: Database) -> Act {
+    Act::bulk(&serde_json::to_vec(&database).unwrap())
 }
 
-/// `layout` answers `CLIENT FORWARD LAYOUT`.
-async fn standalone_with(home: Act, layout: Act) -> [MockServer; 2] {
+/// Two nodes of a standalone cluster. The second is primary of slot 7 only. `layout` answers `CLIENT FORWARD LAYOUT`.
+async fn standalone(layout: Act) -> [MockServer; 2] {
     let [(first, a), (second, b)] = [listener().await, listener().await];
     [first, second].map(|socket| {
         let slots = Act::slots(&[(0, 6, &a), (7, 7, &b), (8, 16383, &a)]);
-        let (home, layout) = (home.clone(), layout.clone());
+        let layout = layout.clone();
         let mut cluster_clients = HashSet::new();
         MockServer::on(socket, move |seen| match seen.words.as_str() {
             "CLIENT FORWARD CLUSTER" => {
@@ -26,7 +25,6 @@ async fn standalone_with(home: Act, layout: Act) -> [MockServer; 2] {
             }
             "CLUSTER SLOTS" if cluster_clients.contains(&seen.connection) => slots.clone(),
             "CLUSTER SLOTS" => Act::error("ERR This instance has cluster support disabled"),
-            "CLIENT FORWARD SLOT" => home.clone(),
             "CLIENT FORWARD LAYOUT" => layout.clone(),
             _ => Act::ok(),
         })
@@ -35,7 +33,7 @@ async fn standalone_with(home: Act, layout: Act) -> [MockServer; 2] {
 
 #[tokio::test]
 async fn a_write_reaches_the_primary_of_an_unsharded_database_with_its_settings() {
-    let [other, primary] = standalone(Act::Raw(b":7\r\n".into())).await;
+    let [other, primary] = standalone(layout_of(Database::new(3).unwrap().with_home(SlotId::new(7)))).await;
     let client = ClusterClient::connect_to_database(vec![other.address().clone()], quick(), 3).await.unwrap();
     client.with_write_quorum(2).set(b"k", b"v").await.unwrap();
     let seen = primary.seen();
@@ -49,9 +47,8 @@ async fn a_write_reaches_the_primary_of_an_unsharded_database_with_its_settings(
 #[tokio::test]
 async fn the_rule_chooses_the_node_in_a_partly_sharded_database() {
     let rules = Rules::of(&Rule::Only(vec!["cache:".into()]));
-    let json = serde_json::to_string(&Database::MAIN.with_rules(SlotId::new(7).unwrap(), 0, rules)).unwrap();
-    let layout = Act::Raw(format!("${}\r\n{json}\r\n", json.len()).into_bytes());
-    let [other, of_home] = standalone_with(Act::Raw(b":7\r\n".into()), layout).await;
+    let layout = layout_of(Database::MAIN.with_rules(SlotId::new(7).unwrap(), 0, rules));
+    let [other, of_home] = standalone(layout).await;
     let client = client_of(&other, quick()).await;
     for key in ["cache:1", "job"] {
         client.set(key.as_bytes(), b"v").await.unwrap();
@@ -64,8 +61,8 @@ async fn the_rule_chooses_the_node_in_a_partly_sharded_database() {
 
 #[tokio::test]
 async fn keys_choose_the_node_in_a_sharded_database_and_where_nodes_do_not_tell_the_mode() {
-    for home in [Act::Raw(b"$-1\r\n".into()), Act::error("ERR syntax error")] {
-        let [first, second] = standalone(home).await;
+    for layout in [layout_of(Database::MAIN), Act::error("NOPERM no")] {
+        let [first, second] = standalone(layout).await;
         let client = client_of(&second, quick()).await;
         client.set(b"k", b"v").await.unwrap();
         assert_eq!((first.count("SET k v"), client.primaries().len()), (1, 2));
@@ -73,10 +70,10 @@ async fn keys_choose_the_node_in_a_sharded_database_and_where_nodes_do_not_tell_
 }
 
 #[tokio::test]
-async fn an_unsharded_database_that_an_older_sharded_cluster_refuses_is_an_error() {
+async fn an_unsharded_database_whose_home_the_cluster_does_not_tell_is_an_error() {
     let server = whole(|seen| match seen.words.as_str() {
         "CLIENT FORWARD CLUSTER" => Act::ok(),
-        "CLIENT FORWARD SLOT" => Act::error("ERR syntax error"),
+        "CLIENT FORWARD LAYOUT" => Act::error("NOPERM no"),
         _ => Act::error("ERR Database 0 is unsharded, so it is served only on the proxy port"),
     })
     .await;

@@ -13,20 +13,23 @@ use crate::mock::{Act, MockServer};
 const PATIENCE: Duration = Duration::from_secs(20);
 
 fn sources(shards: u16) -> Act {
-    let json =
-        format!(r#"{{"id":"c","has_checks":true,"nodes":{{"":{shards}}},"databases":1,"homes":{{}}}}"#);
+    let json = format!(
+        r#"{{"id":"c","former_ids":[],"has_checks":true,"nodes":{{"":{shards}}},"databases":1,"homes":{{}}}}"#
+    );
     Act::bulk(json.as_bytes())
 }
 
 fn empty_page() -> Act {
     let mut bytes = Vec::new();
     let mut page = ReplyWriter::new(&mut bytes, Version::Resp2);
-    page.array(8);
+    page.array(10);
     page.bulk(b"c");
     [7, 1, 0, 1].into_iter().for_each(|number| page.integer(number));
     page.bulk(&Positions::default().encode());
     page.bulk(&Positions::default().encode());
     page.bulk(b"");
+    page.bulk(&Positions::default().encode());
+    page.bulk(&Positions::default().encode());
     Act::Raw(bytes)
 }
 

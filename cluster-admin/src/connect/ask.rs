@@ -1,5 +1,6 @@
 //! Asking a node with the `CAROUSEL` command, and saying clearly why there is no answer.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
@@ -9,6 +10,7 @@ use serde::de::DeserializeOwned;
 
 use super::access::tls_hint;
 use super::code::Code;
+use super::version::{VersionCheck, requirement};
 
 /// The node that the user named, and what it takes to talk to it.
 #[derive(Debug, Clone)]
@@ -19,12 +21,29 @@ pub struct Target {
     pub password: Option<String>,
     /// How long a node may take to accept a connection and its login.
     pub connect_timeout: Duration,
+    /// `None` if any version will do. Clones share it.
+    version_check: Option<Arc<VersionCheck>>,
 }
 
 impl Target {
     /// A target with the client library's timeout.
     pub fn new(node: Address, password: Option<String>) -> Self {
-        Self { node, password, connect_timeout: ConnectOptions::default().connect_timeout }
+        Self {
+            node,
+            password,
+            connect_timeout: ConnectOptions::default().connect_timeout,
+            version_check: None,
+        }
+    }
+
+    /// The same target, to which [`Self::connect`] fails if the node is too old for this program.
+    pub fn with_version_check(self) -> Self {
+        Self { version_check: Some(Arc::default()), ..self }
+    }
+
+    /// The same target with another [`Self::connect_timeout`].
+    pub fn with_connect_timeout(self, connect_timeout: Duration) -> Self {
+        Self { connect_timeout, ..self }
     }
 
     /// The same login and TLS options at another node.
@@ -66,7 +85,12 @@ impl Target {
     /// # Errors
     /// As [`Self::connect`].
     pub async fn connect_with(&self, options: &ConnectOptions) -> Result<Connection> {
-        Connection::connect(&self.node, options).await.map_err(|error| self.with_advice(&error))
+        let connection =
+            Connection::connect(&self.node, options).await.map_err(|error| self.with_advice(&error))?;
+        if let Some(check) = &self.version_check {
+            check.run(&connection, self.connect_timeout).await?;
+        }
+        Ok(connection)
     }
 
     fn with_advice(&self, error: &ClientError) -> anyhow::Error {
@@ -151,7 +175,7 @@ impl Target {
                 "{node} is not a Carousel node, or rename-command has disabled CAROUSEL there: it answers '{text}'"
             ),
             Code::UnknownSubcommand => {
-                format!("{node} does not support this request; upgrade it to the version of this program")
+                format!("{node} does not support this request; {}", requirement())
             }
             Code::Loading => format!("{node} is still loading its data. Try again in a moment"),
             _ => text.strip_prefix("ERR ").unwrap_or(&text).to_owned(),
@@ -188,9 +212,30 @@ mod tests {
         );
         let older =
             fault(Act::error("ERR unknown subcommand or wrong number of arguments for 'QUORUM'.")).await;
-        assert!(older.starts_with("NODE does not support this request; upgrade it"), "{older}");
+        assert!(older.ends_with("this cluster-admin needs Carousel 0.6.0 or later"), "{older}");
         assert!(fault(Act::ok()).await.starts_with("NODE answers in a way"));
         assert!(fault(Act::Drop).await.starts_with("NODE broke the connection"));
+    }
+
+    #[tokio::test]
+    async fn only_a_carousel_node_before_0_6_is_too_old() {
+        let info = |line: &str| Act::bulk(format!("# Server\r\n{line}\r\n").as_bytes());
+        for (answer, is_too_old) in [
+            (info("carousel_version:0.5.0"), true),
+            (info("carousel_version:0.1.12"), true),
+            (info("carousel_version:0.6.0"), false),
+            (info("carousel_version:0.10.0-rc.1"), false),
+            (info("carousel_version:1.0.0"), false),
+            (info("redis_version:0.1.0"), false),
+            (Act::error("NOPERM User backup has no permissions to run the 'info' command"), false),
+        ] {
+            let server = MockServer::start(move |_| answer.clone()).await;
+            let target = Target::new(server.address().clone(), None).with_version_check();
+            for _ in 0..2 {
+                assert_eq!(target.connect().await.is_err(), is_too_old);
+            }
+            assert_eq!(server.count("INFO server"), if is_too_old { 2 } else { 1 });
+        }
     }
 
     #[tokio::test]

@@ -20,12 +20,8 @@ pub enum Code {
     MaxClients,
     UnknownCommand,
     UnknownSubcommand,
-    /// The command has no such option.
-    Syntax,
     ClusterDisabled,
     NoCluster,
-    /// Some member runs a version without the feature.
-    NeedsUpgrade,
     /// The database is served only on the proxy port.
     Unsharded,
     Other,
@@ -51,10 +47,8 @@ impl Code {
             // Only the start counts for these: a node may quote the reply of another server.
             _ if reply.to_lowercase().starts_with("err unknown command") => Self::UnknownCommand,
             _ if reply.starts_with("ERR unknown subcommand") => Self::UnknownSubcommand,
-            _ if reply.starts_with("ERR syntax error") => Self::Syntax,
             _ if reply.contains("max number of clients") => Self::MaxClients,
             _ if reply.contains("cluster support disabled") => Self::ClusterDisabled,
-            _ if reply.contains("peer protocol") => Self::NeedsUpgrade,
             _ if reply.contains("in no cluster") => Self::NoCluster,
             _ if reply.contains("is unsharded") => Self::Unsharded,
             _ if reply.contains("AUTH") => Self::BadLogin,
@@ -112,7 +106,6 @@ mod tests {
             ("WRONGPASS invalid username-password pair", Code::WrongPass),
             ("ERR unknown command 'AUTH', with args beginning with: 'NOAUTH'", Code::UnknownCommand),
             ("ERR this node is in no cluster: run 'create' first", Code::NoCluster),
-            ("ERR ACL users need peer protocol 3, but this cluster still uses 2", Code::NeedsUpgrade),
             ("ERR Database 1 is unsharded, so it is served only on the proxy port", Code::Unsharded),
             ("ERR h:1 is not a Carousel node: it answered 'ERR unknown command'", Code::Other),
         ] {

@@ -3,4 +3,5 @@
 pub mod access;
 pub mod ask;
 pub mod code;
+pub mod version;
 pub mod wire;

@@ -21,7 +21,7 @@ const READ_BYTES: usize = 64 * 1024;
 /// A buffer that grew beyond this for one large value is freed.
 pub const BUFFER_KEPT_BYTES_MAX: usize = 2 << 20;
 
-/// Makes a node of a standalone cluster answer as a cluster node. A version that refuses this does so anyway.
+/// Makes a node of a standalone cluster answer as a cluster node.
 pub const AS_NODE: &[&[u8]] = &[b"CLIENT", b"FORWARD", b"CLUSTER"];
 
 const OK: &[u8] = b"+OK\r\n";

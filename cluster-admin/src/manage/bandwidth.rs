@@ -7,7 +7,6 @@ use carousel_protocol::admin::{Bandwidth, StatusReport};
 use carousel_protocol::size::parse_memory;
 
 use crate::connect::ask::Target;
-use crate::connect::code::Code;
 use crate::human;
 use crate::manage::follow::Follower;
 
@@ -102,14 +101,7 @@ pub async fn with_limit<T>(
 /// Sets the limit, unless another operator has changed it from `expected`.
 async fn replace(target: &Target, expected: Rate, limit: Rate) -> Result<Bandwidth> {
     let words = ["BANDWIDTH", &limit.0.to_string(), "IFEQ", &expected.0.to_string()];
-    match target.carousel(&words, TIMEOUT).await {
-        // A node that has not been upgraded yet.
-        Err(error) if Code::behind(&error) == Code::UnknownSubcommand => {
-            let now: Bandwidth = target.carousel(&["BANDWIDTH"], TIMEOUT).await?;
-            if now.max_bandwidth == expected.0 { set(target, limit).await } else { Ok(now) }
-        }
-        done => done,
-    }
+    target.carousel(&words, TIMEOUT).await
 }
 
 #[cfg(test)]

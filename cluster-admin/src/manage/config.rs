@@ -129,18 +129,10 @@ pub async fn run(target: &Target, args: ConfigArgs) -> Result<Verdict> {
     }
 }
 
-/// Sets `server-scope cluster` in a new cluster, which may take a moment to agree on its peer protocol.
+/// Sets `server-scope cluster`.
 pub async fn widen_scope(target: &Target) -> Result<()> {
     let connection = target.connect().await?;
-    let began = std::time::Instant::now();
-    loop {
-        match request(&connection, &["CONFIG", "SET", SERVER_SCOPE, "cluster"], &[], STORE_TIMEOUT).await {
-            Err(error) if Code::behind(&error) == Code::NeedsUpgrade && began.elapsed() < TIMEOUT => {
-                tokio::time::sleep(Duration::from_millis(100)).await;
-            }
-            result => return result.map(drop),
-        }
-    }
+    request(&connection, &["CONFIG", "SET", SERVER_SCOPE, "cluster"], &[], STORE_TIMEOUT).await.map(drop)
 }
 
 async fn change_stored(connection: &Connection, verb: &str, args: &[String]) -> Result<ClusterSettings> {
@@ -148,7 +140,7 @@ async fn change_stored(connection: &Connection, verb: &str, args: &[String]) -> 
     Ok(serde_json::from_slice(reply.as_bytes().unwrap_or_default())?)
 }
 
-/// Stores the cluster-wide ones among the settings, and returns their names. A lone node, or a cluster with older nodes, stores none.
+/// Stores the cluster-wide ones among the settings, and returns their names. A lone node stores none.
 async fn store(connection: &Connection, pairs: &[String]) -> Result<Vec<String>> {
     // A value that `server-scope cluster` has stored would come back at the next restart, so it is replaced too.
     let reply = request(connection, &["CAROUSEL", "SETTINGS"], &[], TIMEOUT).await.ok();
@@ -157,7 +149,7 @@ async fn store(connection: &Connection, pairs: &[String]) -> Result<Vec<String>>
     stored.remove(SERVER_SCOPE);
     let shared = pairs.chunks(2).filter(|pair| {
         let name = pair[0].to_ascii_lowercase();
-        // `CONFIG SET` has stored this one, unless a node is older. Such a node accepts the setting, but refuses to store it.
+        // `CONFIG SET` has stored `list-compress-depth` already.
         let needs_storing = is_cluster_wide_setting(name.as_bytes()) && name != "list-compress-depth";
         needs_storing || stored.contains_key(&name)
     });
@@ -165,17 +157,11 @@ async fn store(connection: &Connection, pairs: &[String]) -> Result<Vec<String>>
     if shared.is_empty() {
         return Ok(Vec::new());
     }
-    let Err(error) = change_stored(connection, "SET", &shared).await else {
-        return Ok(shared.into_iter().step_by(2).collect());
-    };
-    match Code::behind(&error) {
-        Code::NeedsUpgrade | Code::UnknownSubcommand => note(
-            "the settings are not stored in the cluster, because not all nodes are upgraded. Set them again afterwards",
-        ),
-        Code::NoCluster => {}
-        _ => return Err(error),
+    match change_stored(connection, "SET", &shared).await {
+        Ok(_) => Ok(shared.into_iter().step_by(2).collect()),
+        Err(error) if Code::behind(&error) == Code::NoCluster => Ok(Vec::new()),
+        Err(error) => Err(error),
     }
-    Ok(Vec::new())
 }
 
 async fn get(
@@ -215,7 +201,7 @@ async fn get(
                 .for_each(|one| one.value = "(redacted)".into());
         }
     }
-    // A lone node and an older version refuse the question.
+    // A lone node refuses the question.
     let ClusterSettings { mut stored, .. } =
         target.carousel(&["SETTINGS"], TIMEOUT).await.unwrap_or_default();
     stored.retain(|name, _| settings.contains_key(name));

@@ -18,7 +18,7 @@ pub struct WithDatabases<T> {
     pub databases: DatabaseReports,
 }
 
-/// All databases, by number. It is empty if the cluster and all its databases are sharded, or the node has version 0.3.0.
+/// All databases, by number. It is empty if the cluster and all its databases are sharded.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct DatabaseReports(Vec<DatabaseReport>);
 

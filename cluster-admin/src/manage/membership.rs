@@ -104,7 +104,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// `cluster-admin create`: asks the first node, which does the rest.
 pub async fn create(target: &Target, args: &CreateArgs) -> Result<Verdict> {
-    let target = &Target { connect_timeout: CONNECT_TIMEOUT, ..target.clone() };
+    let target = &target.clone().with_connect_timeout(CONNECT_TIMEOUT);
     if args.standalone {
         announce_standalone(target, args).await?;
     }

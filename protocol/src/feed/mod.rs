@@ -95,18 +95,14 @@ pub struct Sources {
     /// The id of the cluster, or of the lone node.
     pub id: String,
     /// The ids of the lone nodes that have become this cluster.
-    #[serde(default)]
     pub former_ids: Vec<String>,
-    /// All nodes can say whether a position is part of their history.
-    #[serde(default)]
+    /// Always true. Programs of version 0.6.0 check their positions only then.
     pub has_checks: bool,
     /// The members, with their numbers of shards. A lone node has an empty address.
     pub nodes: BTreeMap<String, u16>,
     /// The memory of this node's keys and its limit for them, each divided by the number of copies of a slot.
-    #[serde(default)]
     pub bytes: Option<u64>,
     /// See [`Self::bytes`].
-    #[serde(default)]
     pub bytes_max: Option<u64>,
     /// The setting `databases`.
     pub databases: u16,

@@ -23,7 +23,6 @@ pub struct PrefixSummary {
     /// Those of the request's prefixes that no sampled key has.
     pub unmatched: Vec<String>,
     /// The memory of the keys whose prefixes are too small to be listed.
-    #[serde(default)]
     pub unlisted_bytes: u64,
 }
 
@@ -40,13 +39,10 @@ pub struct Prefix {
     /// What was seen of those that are in the home.
     pub uses: PrefixUses,
     /// The scripts that would suffer only if a rule parted it from [`PrefixUses::shares_tag_with`].
-    #[serde(default)]
     pub tagged: TaggedScripts,
     /// Those requests were so few and so small that it does not matter if they slow down.
-    #[serde(default)]
     pub is_cost_negligible: bool,
     /// Although the summary [is incomplete](PrefixSummary::is_incomplete), no script, lock or hash tag of this prefix was forgotten.
-    #[serde(default)]
     pub is_tracked: bool,
 }
 
@@ -61,7 +57,7 @@ pub struct TaggedScripts {
 }
 
 /// The requests that would suffer if a prefix were spread. Each has used one of its keys together with a key of another slot.
-// Nodes of version 0.5.0 decode it by position, so it can get no further field.
+// Other nodes decode it by position, so it can get no further field.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct PrefixUses {

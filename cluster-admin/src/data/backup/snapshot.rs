@@ -6,7 +6,6 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use carousel_client::changes::FeedError;
 use carousel_commands::{KeyRole, SlotKeys, Tables, backup_subject, key_role, revision_of};
 use carousel_protocol::SlotId;
 use carousel_protocol::prefixes::Divisions;
@@ -57,8 +56,6 @@ fn parse_rate(text: &str) -> Result<Rate, &'static str> {
 /// A connection to the cluster that is to be saved.
 pub struct Reader {
     capture: Capture,
-    /// Why there is no common moment, if one was wanted.
-    fallback: Option<String>,
 }
 
 /// One moment of a cluster, as it was read.
@@ -92,25 +89,8 @@ impl Reader {
     pub async fn connect(target: &Target, args: &SnapshotArgs) -> Result<Self> {
         let (patience, rate) =
             (Duration::from_secs(args.timeout.into()), args.max_bandwidth.map_or(0, |Rate(rate)| rate));
-        let mut fallback = None;
-        if !args.each_slot {
-            match Capture::open(target, Purpose::Backup(patience), None, rate).await {
-                Ok(capture) => return Ok(Self { capture, fallback }),
-                // An older node refuses the manual's backup user before it looks at the subcommand.
-                Err(error)
-                    if matches!(
-                        error.downcast_ref(),
-                        Some(FeedError::Unsupported(_) | FeedError::Refused(_))
-                    ) =>
-                {
-                    let why = "some node is not upgraded yet, so each slot is saved as of its own moment";
-                    fallback =
-                        Some(format!("{why}, and a transaction over several slots may be saved in part"));
-                }
-                Err(error) => return Err(error),
-            }
-        }
-        Ok(Self { capture: Capture::open(target, Purpose::EachSlot(patience), None, rate).await?, fallback })
+        let purpose = if args.each_slot { Purpose::EachSlot(patience) } else { Purpose::Backup(patience) };
+        Ok(Self { capture: Capture::open(target, purpose, None, rate).await? })
     }
 
     /// Reads all slots into a temporary file in `directory`.
@@ -129,8 +109,7 @@ impl Reader {
             "a database has changed its mode meanwhile, so slots without a common moment may miss keys. Start again"
         );
         let is_one_moment = moment.positions.has_all();
-        let notes = self.fallback.into_iter().collect();
-        Ok(Snapshot { slots, moment, is_one_moment, restarts: self.capture.restarts, notes })
+        Ok(Snapshot { slots, moment, is_one_moment, restarts: self.capture.restarts, notes: Vec::new() })
     }
 }
 

@@ -127,22 +127,11 @@ impl Cutter {
             };
             reply.as_bytes().and_then(parse).ok_or_else(|| link.not_understood())
         };
-        // In this order on one connection, so the others are read right after the cut.
-        let ask = async |words: &[&[u8]]| {
-            futures::join!(cut(words), link.call(&[b"FUNCTION", b"DUMP"]), self.users(link), indexes(link))
-        };
         let options: &[&[u8]] = if self.knows_strays.get() { &[b"LAYOUT", b"RULES"] } else { &[b"RULES"] };
-        let mut known = options.len();
-        // Version 0.4.0 does not know `RULES`, and 0.3.0 not `LAYOUT`. The node may be upgraded, so the next cut asks again.
-        let (cut, libraries, users, indexes) = loop {
-            match ask(&[words, &options[..known]].concat()).await {
-                (Err(FeedError::Unsupported(_)), ..) if known > 0 => known -= 1,
-                (Err(FeedError::Refused(text)), ..) if known > 0 && text.contains("syntax error") => {
-                    known -= 1
-                }
-                answers => break answers,
-            }
-        };
+        let words = [words, options].concat();
+        // In this order on one connection, so the others are read right after the cut.
+        let (cut, libraries, users, indexes) =
+            futures::join!(cut(&words), link.call(&[b"FUNCTION", b"DUMP"]), self.users(link), indexes(link));
         let (Cut { id, unix_ms, positions, settings, homes }, change, rules) = cut?;
         let positions = Positions::from_text(&positions).filter(|all| all.has_all() == has_cut);
         let (Reply::Bulk(libraries), Some(positions)) = (libraries?, positions) else {
@@ -170,11 +159,6 @@ impl Cutter {
 }
 
 async fn indexes(link: &Link) -> Result<Vec<StoredIndex>, FeedError> {
-    match link.call(&[b"CAROUSEL", b"INDEXES"]).await {
-        Err(FeedError::Unsupported(_)) => Ok(Vec::new()),
-        reply => reply?
-            .as_bytes()
-            .and_then(|json| serde_json::from_slice(json).ok())
-            .ok_or_else(|| link.not_understood()),
-    }
+    let reply = link.call(&[b"CAROUSEL", b"INDEXES"]).await?;
+    reply.as_bytes().and_then(|json| serde_json::from_slice(json).ok()).ok_or_else(|| link.not_understood())
 }

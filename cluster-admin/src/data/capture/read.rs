@@ -14,8 +14,6 @@ use super::walk::{Step, Walker};
 use super::{ATTEMPTS_MAX, Sink};
 use crate::connect::ask::Target;
 
-/// From this cursor on, the next cursor of a read is the next number. Older nodes give lower ones.
-const CONSECUTIVE_CURSOR_MIN: i64 = (1 << 62) + 1;
 /// Expected bytes of the replies in flight, for all reads together. Each read may have one reply of any size.
 const BYTES_IN_FLIGHT_MAX: usize = 16 << 20;
 /// A reply that takes this much longer than a round trip has waited behind others, so more requests would only queue.
@@ -93,7 +91,8 @@ impl SlotRead {
     }
 
     fn fill_window(&mut self) {
-        let steps_max = if self.cursor >= CONSECUTIVE_CURSOR_MIN { self.walker.steps_max } else { 1 };
+        // After the first step, each cursor of a read is followed by the next number.
+        let steps_max = if self.cursor == 0 { 1 } else { self.walker.steps_max };
         for ahead in self.in_flight.len()..self.window.limit(steps_max, self.walker.reads.get()) {
             let walker = self.walker.clone();
             let slot = self.slot;

@@ -10,6 +10,7 @@ use tokio::time::Instant;
 
 use crate::connect::ask::Target;
 use crate::connect::code::Code;
+use crate::connect::version::requirement;
 
 /// Steps in flight: the least, one more for each such part of the round trip, and the most.
 const WIDTH_MIN: usize = 8;
@@ -121,16 +122,12 @@ impl Walker {
 
     /// A number that differs after a database has changed its mode.
     pub(super) async fn layout_version(&self) -> Result<i64> {
-        match self
-            .client
-            .run(Intent::Read, SlotId::new(0), &[b"CAROUSEL", b"READSLOT", b"0", b"LAYOUT"])
-            .await
-        {
-            Ok((_, reply)) => Ok(reply.as_integer().unwrap_or(0)),
-            // An older node moves no keys. Any other refusal also fails the reads, which explain it.
-            Err(ClientError::Refused { .. }) => Ok(0),
-            Err(error) => Err(error).context("cannot read slot 0"),
-        }
+        let answer =
+            self.client.run(Intent::Read, SlotId::new(0), &[b"CAROUSEL", b"READSLOT", b"0", b"LAYOUT"]).await;
+        let (node, reply) = answer.map_err(explain).context("cannot read slot 0")?;
+        reply
+            .as_integer()
+            .with_context(|| format!("{node} answers in a way that this version does not understand"))
     }
 
     async fn pace(&self, bytes: u64) {
@@ -167,7 +164,7 @@ pub fn is_refusal(error: &anyhow::Error) -> bool {
 fn explain(error: ClientError) -> anyhow::Error {
     match &error {
         ClientError::Refused { address, text } if Code::of(text) == Code::UnknownSubcommand => {
-            anyhow!("{address} does not support this request; upgrade it to the version of this program")
+            anyhow!("{address} does not support this request; {}", requirement())
         }
         ClientError::Refused { address, text } if Code::of(text) == Code::UnknownCommand => {
             anyhow!("{address} is not a Carousel node, or its CAROUSEL command is disabled")

@@ -233,12 +233,12 @@ impl Destination {
         &self.shared.seed
     }
 
-    /// What the target says of its members and databases. `None` if its version or the user's permissions do not allow that.
+    /// What the target says of its members and databases. `None` if it is not Carousel, or the user may not ask.
     pub async fn sources(&self) -> Option<Sources> {
         Link::new(self.seed().node.clone(), &self.seed().connect_options()).sources().await.ok()
     }
 
-    /// The modes of the databases. Empty on a lone node, and if the target's version or the user's permissions do not tell them.
+    /// The modes of the databases. Empty on a lone node, and if the user may not ask.
     ///
     /// # Errors
     /// The target stays unreachable.
@@ -250,10 +250,10 @@ impl Destination {
         Ok(reply.as_bytes().and_then(|json| serde_json::from_slice(json).ok()).unwrap_or_default())
     }
 
-    /// Whether the version of every primary knows this argument of `CLIENT FORWARD`.
-    pub(super) async fn knows_forwarding(&self, argument: &[u8]) -> bool {
+    /// Whether every primary relays requests for this user.
+    pub(super) async fn can_relay(&self) -> bool {
         self.product() == Product::Carousel
-            && self.on_each_primary(&[b"CLIENT", b"FORWARD", argument]).await.is_ok()
+            && self.on_each_primary(&[b"CLIENT", b"FORWARD", b"ALL"]).await.is_ok()
     }
 
     /// Each member's reply to `INFO server`, also of those that lead no slot. Empty on a lone node, and without [`Self::sources`].

@@ -13,7 +13,7 @@ use crate::connect::code::Code;
 pub struct IndexesRefused(pub String);
 
 impl Destination {
-    /// The definitions of the indexes. An older version has none, and a user who may not list them sees none.
+    /// The definitions of the indexes. A user who may not list them sees none.
     ///
     /// # Errors
     /// The target stays unreachable.

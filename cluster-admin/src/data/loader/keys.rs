@@ -26,7 +26,7 @@ impl KeyScan {
     pub async fn new(pipeline: &Pipeline, database: u64) -> Self {
         let destination = &pipeline.destination;
         let at_one_node = Self::of_primary(SlotId::new(0).expect("the first slot"), database);
-        if destination.knows_forwarding(b"ALL").await {
+        if destination.can_relay().await {
             Self { relayed: Some(Pipeline::relayed(destination)), ..at_one_node }
         } else if destination.is_lone() {
             // It may have its cluster commands switched off.

@@ -213,7 +213,7 @@ impl Link {
                     return Err(LinkError::Fatal(format!("refuses CLIENT FORWARD ALL: {text}")));
                 }
             } else if destination.product() == Product::Carousel {
-                // For unsharded databases. A version that refuses this has none.
+                // Only unsharded databases need it, so a user may lack the right.
                 session.wire.call(&[b"CLIENT", b"FORWARD", b"ON"]).await?;
             }
             self.session = Some(session);

@@ -6,6 +6,7 @@ use anyhow::{Result, bail};
 use carousel_client::{Address, Reply};
 
 use super::Destination;
+use super::routes::Product;
 use crate::connect::code::Code;
 use crate::human;
 
@@ -63,9 +64,8 @@ impl Destination {
     /// Whether the target has neither keys nor function libraries. Deletes nothing.
     ///
     /// # Errors
-    /// It has some, and `may_replace` is false or the target would refuse a step of the replacement. Or as [`Self::check_takes_keys`].
+    /// It has some, and `may_replace` is false or the target would refuse a step of the replacement.
     pub async fn check_empty(&self, may_replace: bool) -> Result<bool> {
-        self.check_takes_keys().await?;
         let held = self.holdings().await?;
         if held.is_empty() {
             return Ok(true);
@@ -82,18 +82,6 @@ impl Destination {
             );
         }
         self.check_allowed(&NEEDED).await.map(|()| false)
-    }
-
-    /// # Errors
-    /// A database is changing its mode, and a node of version 0.4.0 would refuse its keys.
-    pub async fn check_takes_keys(&self) -> Result<()> {
-        if self.modes().await?.mode_change.is_some() && !self.knows_forwarding(b"LAYOUT").await {
-            bail!(
-                "a database of the target is changing its mode, and nodes of version 0.4.0 cannot be loaded meanwhile. Nothing was \
-                 changed. Wait for the end, or run `cluster-admin database cancel`"
-            );
-        }
-        Ok(())
     }
 
     /// Finds out whether each primary allows the commands of these requests. It queues them in a transaction that it never
@@ -126,12 +114,9 @@ impl Destination {
     /// # Errors
     /// A node refuses, or stays unreachable.
     pub async fn flush_with_sessions(&self) -> Result<()> {
-        match self.on_each_primary(&[b"FLUSHALL", b"ENDSESSIONS"]).await {
-            // While a node lacks the option, no session outlives a flush.
-            Err(error) if matches!(Code::behind(&error), Code::Syntax | Code::NeedsUpgrade) => {
-                self.flush().await
-            }
-            result => result.map(drop),
+        match self.product() {
+            Product::Carousel => self.on_each_primary(&[b"FLUSHALL", b"ENDSESSIONS"]).await.map(drop),
+            Product::Redis => self.flush().await,
         }
     }
 

@@ -72,7 +72,6 @@ impl RestoreArgs {
     /// As [`Destination::check_empty`], for what is to be restored.
     async fn check_empty(&self, destination: &Destination) -> Result<bool> {
         let Some(only) = self.database else { return destination.check_empty(self.replace).await };
-        destination.check_takes_keys().await?;
         match destination.databases().await?.get(&only.into()) {
             Some(&keys @ 1..) => bail!(
                 "database {only} of the target has {}. Nothing was written. To replace them, first restore into an \

@@ -222,5 +222,7 @@ async fn connect_to_source(args: &StandbyArgs, node: &Address) -> Result<Cluster
     let hint = |text: String| {
         text.replace("--password or CAROUSEL_PASSWORD", "--from-password or CAROUSEL_FROM_PASSWORD")
     };
-    Cluster::connect(args.access.at(node)?).await.map_err(|error| anyhow!(hint(format!("{error:#}"))))
+    Cluster::connect(args.access.at(node)?.with_version_check())
+        .await
+        .map_err(|error| anyhow!(hint(format!("{error:#}"))))
 }

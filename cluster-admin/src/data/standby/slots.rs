@@ -169,12 +169,6 @@ impl Slots {
         self.queue(slot, &words[..5 + usize::from(shrinks)]);
     }
 
-    /// Whether the node of the head knows `STAGE ... SHRINKS`. Batch 0 is always over, so this stages nothing.
-    pub(super) async fn knows_shrinks(&mut self) -> bool {
-        self.stage(HEAD_SLOT, [0; 3], &[0], true);
-        self.send().await.is_err_and(|error| error.downcast_ref() == Some(&Refusal::Superseded))
-    }
-
     fn queue(&mut self, slot: SlotId, words: &[&[u8]]) {
         self.queued.push_to_slot(
             0,

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use carousel_client::Reply;
-use carousel_commands::{Effect, EffectsBuf, append_payload};
+use carousel_commands::append_payload;
+use carousel_protocol::SlotId;
 use carousel_protocol::admin::Databases;
 use carousel_protocol::feed::{Positions, Sources};
 use carousel_protocol::mode_change::{ChangeLayout, FollowedLayout};
 use carousel_protocol::prefixes::{DatabaseRules, Rules};
-use carousel_protocol::{Database, SlotId};
 
 use super::Cluster;
 use super::difference::Changes;
@@ -39,7 +39,6 @@ pub(super) async fn has_no_modes(standby: &Destination) -> Result<bool> {
     Ok(standby.is_lone() && is_refused(standby.call(&[b"CAROUSEL", b"DATABASE"]).await?))
 }
 
-/// The standby's databases. A lone node, or a user without the right, gets the default.
 /// What [`Writer::apply`] has reached.
 pub(super) enum Applied {
     Moment,
@@ -69,9 +68,10 @@ pub(super) struct Writer {
     staged_bytes: usize,
     /// The one that the standby's cluster has.
     layout: FollowedLayout,
-    /// The prefixes in that layout. `None` if the cluster cannot have any, because some node is not upgraded.
-    rules: Option<DatabaseRules>,
-    /// It can take any layout of its source with its keys in place. That needs a cluster whose nodes are all upgraded.
+    /// The prefixes in that layout.
+    rules: DatabaseRules,
+    /// It can take any layout of its source with its keys in place. A lone node cannot, nor can a user who may not run
+    /// `CAROUSEL DATABASE`.
     takes_layouts: bool,
 }
 
@@ -87,15 +87,14 @@ impl Writer {
         {
             note.moment_ms = None;
         }
-        let Databases { changes_online, takes_prefixes, mode_change, databases, .. } =
-            slots.destination.modes().await?;
+        let Databases { mode_change, databases, .. } = slots.destination.modes().await?;
         let mut rules = DatabaseRules::default();
         rules
             .rules
             .extend(databases.iter().filter_map(|one| Some((one.number, Rules::of(one.rule.as_ref()?)))));
         let mut writer = Self {
-            rules: takes_prefixes.then_some(rules),
-            takes_layouts: changes_online,
+            rules,
+            takes_layouts: !databases.is_empty(),
             slots,
             note,
             batch: head.fence,
@@ -116,9 +115,9 @@ impl Writer {
         if let Some(layout) = &self.note.layout {
             let json = serde_json::to_vec(layout)?;
             let rules = serde_json::to_vec(&self.note.rules)?;
-            let args: [&[u8]; 5] = [b"CAROUSEL", b"DATABASE", b"FOLLOW", &json, &rules];
-            self.call("the source's database modes", &args[..4 + usize::from(self.rules.is_some())]).await?;
-            self.rules.iter_mut().for_each(|rules| rules.clone_from(&self.note.rules));
+            self.call("the source's database modes", &[b"CAROUSEL", b"DATABASE", b"FOLLOW", &json, &rules])
+                .await?;
+            self.rules.clone_from(&self.note.rules);
             self.layout = layout.clone();
         }
         Ok(())
@@ -179,19 +178,12 @@ impl Writer {
         (standby, source): (&Cluster, &Cluster),
     ) -> Result<Applied> {
         let definitions = &moment.definitions;
-        if self.rules.is_none() && !definitions.rules.is_empty() {
-            // Its nodes may have been upgraded meanwhile.
-            if !self.slots.destination.modes().await?.takes_prefixes {
-                bail!(
-                    "a database of the source is partly sharded, so all nodes of the standby must be upgraded"
-                );
+        if !self.takes_layouts && definitions.homes != self.layout.homes {
+            // A lone node may have become a cluster meanwhile.
+            if has_no_modes(&self.slots.destination).await? {
+                bail!(NEEDS_CLUSTER);
             }
-            self.rules = Some(DatabaseRules::default());
             self.takes_layouts = true;
-        }
-        if !self.takes_layouts && definitions.homes != self.layout.homes && !self.change_modes(moment).await?
-        {
-            return Ok(Applied::NeedsCopy("a database of the source has changed its mode"));
         }
         if !self.apply_keys(read, moment, (standby, source)).await? {
             return Ok(Applied::NeedsCopy("the standby has no room for the changes beside its keys"));
@@ -245,7 +237,7 @@ impl Writer {
                 return Err(error);
             } else if bytes_max > BATCH_BYTES_MIN {
                 bytes_max = if bytes_max > LATER_BATCH_BYTES { LATER_BATCH_BYTES } else { BATCH_BYTES_MIN };
-            } else if next.is_shrinking && !is_forced && self.slots.knows_shrinks().await {
+            } else if next.is_shrinking && !is_forced {
                 is_forced = true;
             } else if std::mem::take(&mut may_empty) {
                 // The old keys of the later slots and the new keys of the earlier ones may be more than the source ever had.
@@ -330,8 +322,7 @@ impl Writer {
         let layout =
             FollowedLayout { homes: moment.definitions.homes.clone(), change: moment.change.clone() };
         let rules = &moment.definitions.rules;
-        if moment_ms.is_none() || layout == self.layout && self.rules.as_ref().is_none_or(|own| own == rules)
-        {
+        if moment_ms.is_none() || layout == self.layout && self.rules == *rules {
             return self.commit().await;
         }
         self.note.layout = Some(layout);
@@ -358,56 +349,6 @@ impl Writer {
             }
         }
         Ok(())
-    }
-
-    /// Gives the databases of a standby that takes no layouts the source's modes and slots. Returns false if one had to be emptied for that.
-    async fn change_modes(&mut self, moment: &Moment) -> Result<bool> {
-        let homes = &moment.definitions.homes;
-        if has_no_modes(&self.slots.destination).await? {
-            bail!(NEEDS_CLUSTER);
-        }
-        let mut clear = EffectsBuf::default();
-        for number in self
-            .slots
-            .destination
-            .databases()
-            .await?
-            .into_keys()
-            .filter_map(|number| u16::try_from(number).ok())
-        {
-            if let Some(database) =
-                Database::new(number).filter(|_| homes.get(&number) != self.layout.homes.get(&number))
-            {
-                clear.push(database, &Effect::Clear);
-            }
-        }
-        let share = [vec![0], clear.take()].concat();
-        for slot in SlotId::all() {
-            self.stage(slot, &share, false).await?;
-        }
-        // Either fails if this writer is superseded.
-        if share == [0] {
-            self.commit().await?
-        } else {
-            self.commit_towards(moment, None).await?
-        }
-        let sharded = self
-            .layout
-            .homes
-            .keys()
-            .filter(|number| !homes.contains_key(number))
-            .map(u16::to_string)
-            .collect();
-        let unsharded = homes.iter().map(|(number, slot)| format!("{number}:{slot}")).collect();
-        for (mode, words) in [("SHARD", sharded), ("UNSHARD", unsharded)] as [(&str, Vec<String>); 2] {
-            let args = ["CAROUSEL", "DATABASE", mode].into_iter().chain(words.iter().map(String::as_str));
-            if !words.is_empty() {
-                self.call("the source's database modes", &args.map(str::as_bytes).collect::<Vec<_>>())
-                    .await?;
-            }
-        }
-        self.layout.homes.clone_from(homes);
-        Ok(share == [0])
     }
 
     async fn call(&self, what: &str, args: &[&[u8]]) -> Result<()> {

@@ -560,7 +560,7 @@ async fn ping(target: &Target) -> Result<Reply> {
 
 fn target(port: u16) -> Result<Target> {
     let node = Address::new("127.0.0.1", port).context("a node's port is not 0")?;
-    Ok(Target { connect_timeout: ANSWER_TIMEOUT, ..Target::new(node, None) })
+    Ok(Target::new(node, None).with_connect_timeout(ANSWER_TIMEOUT))
 }
 
 #[cfg(test)]

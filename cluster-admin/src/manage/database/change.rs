@@ -82,7 +82,7 @@ pub async fn change(
     if args.dry_run || has_keys {
         let all: Databases = target.carousel(&[&words[..], &["DRYRUN"]].concat(), CHANGE_TIMEOUT).await?;
         if has_keys {
-            announce(&changed, all.estimate, all.changes_online, format);
+            announce(&changed, all.estimate, format);
             returning = returning_line(&changed, goal, all.estimate);
         }
         if let Some(line) = &returning {
@@ -129,11 +129,7 @@ fn returning_line(
         [one] => format!("of database {} would return to one node", one.number),
         _ => format!("of {} databases would return to one node each", returning.len()),
     };
-    let size = match estimate.and_then(|estimate| estimate.returning_bytes) {
-        Some(0) => return None,
-        Some(bytes) => human::bytes(bytes),
-        None => format!("up to {}", human::bytes(returning.iter().map(|one| one.bytes).sum())),
-    };
+    let size = human::bytes(estimate?.returning_bytes.filter(|bytes| *bytes > 0)?);
     Some(match *goal == Rule::NONE {
         true => format!("{size} {place}"),
         false => {
@@ -143,7 +139,7 @@ fn returning_line(
 }
 
 /// Says how long the change of these databases takes.
-fn announce(changed: &[&DatabaseStatus], estimate: Option<ChangeEstimate>, is_online: bool, format: Format) {
+fn announce(changed: &[&DatabaseStatus], estimate: Option<ChangeEstimate>, format: Format) {
     let (keys, bytes) =
         changed.iter().fold((0, 0), |(keys, bytes), one| (keys + one.keys, bytes + one.bytes));
     let estimate = estimate.unwrap_or_default();
@@ -155,7 +151,7 @@ fn announce(changed: &[&DatabaseStatus], estimate: Option<ChangeEstimate>, is_on
         None => (size_of_keys(keys, bytes), (keys, bytes)),
     };
     let pieces_ms = estimate.pieces * (PIECE_MS + keys / WALKED_KEYS_PER_MS);
-    format.text(time_line(&size, seconds_for(moved) + pieces_ms / 1000, is_online));
+    format.text(time_line(&size, seconds_for(moved) + pieces_ms / 1000));
     if estimate.extra_bytes > 0 {
         let pieces = human::plural(estimate.pieces, "piece");
         let bytes = human::bytes(estimate.extra_bytes);
@@ -165,7 +161,7 @@ fn announce(changed: &[&DatabaseStatus], estimate: Option<ChangeEstimate>, is_on
 
 /// The line that says how long a change of this size takes in one piece, and what its clients notice.
 pub fn expected_time(keys: u64, bytes: u64) -> String {
-    time_line(&size_of_keys(keys, bytes), seconds_for((keys, bytes)), true)
+    time_line(&size_of_keys(keys, bytes), seconds_for((keys, bytes)))
 }
 
 fn size_of_keys(keys: u64, bytes: u64) -> String {
@@ -176,13 +172,8 @@ fn seconds_for((keys, bytes): (u64, u64)) -> u64 {
     1 + (keys / KEYS_PER_SECOND).max(bytes / BYTES_PER_SECOND)
 }
 
-fn time_line(size: &str, seconds: u64, is_online: bool) -> String {
-    match is_online {
-        true => format!("{size} to move: that takes about {seconds} s, and reads and writes go on"),
-        false => {
-            format!("{size} to move: writes will wait for about {} s, and reads go on", seconds.div_ceil(2))
-        }
-    }
+fn time_line(size: &str, seconds: u64) -> String {
+    format!("{size} to move: that takes about {seconds} s, and reads and writes go on")
 }
 
 /// Runs a request that waits for a change of mode, and shows how far that is.
@@ -194,7 +185,6 @@ pub async fn with_progress<T>(target: &Target, format: Format, request: impl Fut
         let mut first = None;
         loop {
             tokio::time::sleep(PROGRESS_POLL).await;
-            // Nodes of version 0.3.0 do not say.
             let Ok(Some(change)) =
                 target.read_json::<Option<ChangeStatus>>(&["DATABASE", "CHANGE"], TIMEOUT).await
             else {

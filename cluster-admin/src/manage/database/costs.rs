@@ -12,7 +12,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// The table has so many of the costliest prefixes.
 const TABLE_PREFIXES: usize = 10;
 
-/// The costs, the highest first. There are none if the user may not see the names of keys, or some node is not upgraded.
+/// The costs, the highest first. There are none if the user may not see the names of keys.
 pub async fn ask(target: &Target) -> Vec<PrefixCost> {
     let reply = target.read_json::<ShardingCosts>(&["TOP", "COSTS"], TIMEOUT).await;
     reply.unwrap_or_default().costs

@@ -138,8 +138,7 @@ pub async fn run(target: &Target, args: &DatabaseArgs) -> Result<Verdict> {
 
 async fn show_list(target: &Target, format: Format) -> Result<Verdict> {
     let all = list(target).await?;
-    let has_keys_at_home =
-        all.takes_prefixes && all.databases.iter().any(|one| one.slot.is_some() && one.keys > 0);
+    let has_keys_at_home = all.databases.iter().any(|one| one.slot.is_some() && one.keys > 0);
     // The user may lack the right to see the names of keys.
     let prefixes =
         if has_keys_at_home { summaries(target, &[]).await.unwrap_or_default() } else { Vec::new() };

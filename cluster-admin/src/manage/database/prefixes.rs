@@ -21,7 +21,7 @@ const TABLE_PREFIXES: usize = 10;
 /// The summaries of the databases in use that have a home. `wanted` are prefixes to look for, also in the others.
 ///
 /// # Errors
-/// Among others, the user may not read all keys, or some node is not upgraded.
+/// Among others, the user may not read all keys.
 pub async fn summaries(target: &Target, wanted: &[String]) -> Result<Vec<PrefixSummary>> {
     let words: Vec<_> = ["PREFIXES"].into_iter().chain(wanted.iter().map(String::as_str)).collect();
     target.read_json(&words, TIMEOUT).await
@@ -67,7 +67,7 @@ impl AllAdvice {
         let needs_advice =
             |one: &&DatabaseStatus| chosen(one.number) && (names_prefixes || may_harm(&rule_of(one)));
         let databases: Vec<_> = all.databases.iter().filter(needs_advice).collect();
-        if !all.takes_prefixes || databases.is_empty() {
+        if databases.is_empty() {
             return Ok(Self::default());
         }
         let mut summaries = summaries(target, goal.prefixes()).await?;

@@ -213,7 +213,7 @@ impl Connection {
 
     /// How long the server has sent nothing at all. Replies come in order, so a server that sends is on its
     /// way to every outstanding request.
-    pub fn silent_for(&self) -> Duration {
+    pub(crate) fn silent_for(&self) -> Duration {
         let shared = &self.handle.shared;
         shared.made.elapsed().saturating_sub(Duration::from_millis(shared.heard_ms.load(Ordering::Relaxed)))
     }

@@ -1,11 +1,7 @@
 //! Cluster-aware asynchronous client for Carousel, and for anything that speaks the Redis protocol.
 //!
-//! Three layers, each usable alone:
-//!
-//! - [`Connection`]: one socket, any number of requests outstanding, replies in order;
-//! - [`Router`] and [`Operation`]: which node to ask, and what a reply or a broken connection means. Pure:
-//!   no socket and no clock, so every decision is a unit test;
-//! - [`ClusterClient`]: pools of connections, driven by the two above.
+//! - [`ClusterClient`] sends each command to the node that serves its key, and follows slot moves and failovers.
+//! - [`Connection`] is one socket, with any number of requests outstanding and the replies in order.
 //!
 //! What a failed call means is exact: see [`ClientError`]. In particular a write whose connection broke after
 //! it may have been sent is reported as [`ClientError::OutcomeUnknown`] and not silently sent again, unless
@@ -61,10 +57,11 @@ pub use carousel_protocol::resp::Reply;
 pub use cluster::ClusterClient;
 pub use connection::{Connection, RequestError};
 pub use error::ClientError;
-pub use operation::{Intent, Next, Operation, Outcome, Redirect};
+pub use operation::{Intent, Redirect};
+use operation::{Next, Operation, Outcome};
 pub use options::{ConnectOptions, Options, RetryOptions};
 pub use read_policy::ReadPolicy;
-pub use router::Router;
+use router::Router;
 pub use tls::{Tls, TlsBuilder, TlsError};
 pub use topology::{SlotRange, TopologyError, parse_cluster_slots};
 pub use transport::Transport;

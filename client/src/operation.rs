@@ -33,7 +33,7 @@ pub enum Intent {
 
 /// What an attempt met.
 #[derive(Debug)]
-pub enum Outcome {
+pub(crate) enum Outcome {
     /// A reply, which may be an error.
     Replied(Reply),
     /// The request never left this process.
@@ -50,7 +50,7 @@ pub enum Outcome {
 
 /// What to do now.
 #[derive(Debug)]
-pub enum Next {
+pub(crate) enum Next {
     /// Send the request to this node, then call [`Operation::on_outcome`].
     Send {
         /// The node.
@@ -101,7 +101,7 @@ impl Redirect {
 
 /// The state of one operation. Times are since it began.
 #[derive(Debug)]
-pub struct Operation<'a> {
+pub(crate) struct Operation<'a> {
     intent: Intent,
     retry: &'a RetryOptions,
     /// Spreads the pauses of operations that failed together.
@@ -116,7 +116,7 @@ pub struct Operation<'a> {
 
 impl<'a> Operation<'a> {
     /// An operation that begins now. `dice` is any number that differs between operations.
-    pub fn new(intent: Intent, retry: &'a RetryOptions, dice: u64) -> Self {
+    pub(crate) fn new(intent: Intent, retry: &'a RetryOptions, dice: u64) -> Self {
         Self {
             intent,
             retry,
@@ -130,7 +130,7 @@ impl<'a> Operation<'a> {
     }
 
     /// At the start and after each pause: `node` is what the router says.
-    pub fn route(&mut self, elapsed: Duration, node: Option<&Address>) -> Next {
+    pub(crate) fn route(&mut self, elapsed: Duration, node: Option<&Address>) -> Next {
         self.redirects_in_row = 0;
         match node {
             Some(node) => self.send(node.clone(), false, None),
@@ -146,13 +146,13 @@ impl<'a> Operation<'a> {
     ///
     /// A server that is slow but sends is waited for until the deadline: asking it again would only add to its
     /// work. Only one that is silent is given up before, and only where the operation may be repeated.
-    pub fn patience(&self, elapsed: Duration, silent: Duration) -> Duration {
+    pub(crate) fn patience(&self, elapsed: Duration, silent: Duration) -> Duration {
         let left = self.retry.deadline.saturating_sub(elapsed);
         if self.may_repeat() { left.min(self.retry.attempt_timeout.saturating_sub(silent)) } else { left }
     }
 
     /// After an attempt at `from`.
-    pub fn on_outcome(&mut self, elapsed: Duration, from: &Address, outcome: Outcome) -> Next {
+    pub(crate) fn on_outcome(&mut self, elapsed: Duration, from: &Address, outcome: Outcome) -> Next {
         match outcome {
             Outcome::Replied(Reply::Error(text)) => self.on_error(elapsed, from, text.to_string()),
             Outcome::Replied(reply) => Next::Return(reply),

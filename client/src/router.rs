@@ -15,7 +15,7 @@ const NODES_MAX: usize = 16_384;
 
 /// The slot map of one client.
 #[derive(Debug, Clone)]
-pub struct Router {
+pub(crate) struct Router {
     nodes: Vec<Address>,
     /// Index into `nodes` per slot, or [`UNKNOWN`].
     slots: Vec<u16>,
@@ -30,7 +30,7 @@ pub struct Router {
 
 impl Router {
     /// Knows nodes to ask but no slot yet.
-    pub fn new(seeds: Vec<Address>) -> Self {
+    pub(crate) fn new(seeds: Vec<Address>) -> Self {
         assert!(!seeds.is_empty(), "a router needs a node to ask");
         let mut nodes: Vec<Address> = Vec::with_capacity(seeds.len());
         for seed in seeds {
@@ -49,7 +49,7 @@ impl Router {
     }
 
     /// A server that knows no cluster: all slots are its own.
-    pub fn set_single(&mut self, address: Address) {
+    pub(crate) fn set_single(&mut self, address: Address) {
         self.nodes = vec![address];
         self.slots.fill(0);
         self.single = true;
@@ -57,12 +57,12 @@ impl Router {
     }
 
     /// All slots are with one server that knows no cluster.
-    pub fn is_single(&self) -> bool {
+    pub(crate) fn is_single(&self) -> bool {
         self.single
     }
 
     /// Replaces the map by what a node told. Slots that no range covers become unknown.
-    pub fn learn(&mut self, ranges: &[SlotRange]) {
+    pub(crate) fn learn(&mut self, ranges: &[SlotRange]) {
         self.nodes.clear();
         self.shards.clear();
         self.slots.fill(UNKNOWN);
@@ -111,7 +111,7 @@ impl Router {
     }
 
     /// A node said that `slot` is at `to`: believed at once.
-    pub fn moved(&mut self, slot: SlotId, to: &Address) {
+    pub(crate) fn moved(&mut self, slot: SlotId, to: &Address) {
         if let Some(node) = self.intern(to) {
             self.slots[slot.index()] = node;
         }
@@ -120,7 +120,7 @@ impl Router {
 
     /// The node to ask: the one known to serve `slot`; without a slot, or where nobody is known to serve it,
     /// any node (`dice` chooses), which will redirect. `None` only where no node is known at all.
-    pub fn route(&self, slot: Option<SlotId>, dice: u64) -> Option<&Address> {
+    pub(crate) fn route(&self, slot: Option<SlotId>, dice: u64) -> Option<&Address> {
         if let Some(primary) = self.primary(slot) {
             return Some(primary);
         }
@@ -145,7 +145,7 @@ impl Router {
     }
 
     /// All nodes known.
-    pub fn nodes(&self) -> &[Address] {
+    pub(crate) fn nodes(&self) -> &[Address] {
         &self.nodes
     }
 

@@ -31,7 +31,7 @@ pub enum TopologyError {
 
 impl TopologyError {
     /// Does the answer mean that the server knows no cluster at all, so that all slots are its own?
-    pub fn is_single_server(&self) -> bool {
+    pub(crate) fn is_single_server(&self) -> bool {
         match self {
             Self::Refused(text) => {
                 text.contains("cluster support disabled")

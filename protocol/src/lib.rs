@@ -15,7 +15,7 @@ pub mod mode_change;
 pub mod prefixes;
 pub mod resp;
 pub mod size;
-pub mod slot_map;
+mod slot_map;
 pub mod text;
 pub mod varint;
 

@@ -29,7 +29,7 @@ pub fn put_varint(out: &mut Vec<u8>, value: u64) {
 
 /// Writes a number at the beginning of `out`, which must have room for it; returns how many bytes it takes.
 #[inline]
-pub fn write_varint(out: &mut [u8], value: u64) -> usize {
+pub(crate) fn write_varint(out: &mut [u8], value: u64) -> usize {
     let mut bytes = 0;
     each_byte(value, |byte| {
         out[bytes] = byte;

@@ -315,7 +315,7 @@ impl ClusterClient {
     }
 
     /// Is this one server without cluster support?
-    pub fn is_single(&self) -> bool {
+    pub(crate) fn is_single(&self) -> bool {
         self.state().router.is_single()
     }
 

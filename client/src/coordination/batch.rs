@@ -114,7 +114,7 @@ impl Put {
 
 impl PutOutcome {
     /// Reads the reply of a [`Batch::put`]. Returns `None` for any other reply, such as an error.
-    pub fn from_reply(reply: &Reply) -> Option<Self> {
+    pub(crate) fn from_reply(reply: &Reply) -> Option<Self> {
         let [is_written, version, key] = reply.as_array()? else { return None };
         Some(match wire::flag(is_written)? {
             true => Self::Written { key: wire::bytes(key)?, version: Revision(wire::unsigned(version)?) },

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 /// The most prefixes that an operator may name for one database.
 pub const PREFIXES_MAX: usize = 64;
 /// The length of the longest prefix.
-pub const PREFIX_BYTES_MAX: usize = 128;
+pub(crate) const PREFIX_BYTES_MAX: usize = 128;
 
 /// A *spread* key is in the slot of its name. All others are in the database's home.
 ///

@@ -7,5 +7,5 @@ mod summary;
 pub use self::costs::{PrefixCost, ShardingCosts};
 pub use self::division::{DatabaseRules, Division, Divisions};
 pub use self::summary::{Prefix, PrefixSummary, PrefixUses, TaggedScripts};
-pub use crate::ids::rule::{PREFIX_BYTES_MAX, PREFIXES_MAX, Rule, RuleError};
+pub use crate::ids::rule::{PREFIXES_MAX, Rule, RuleError};
 pub use crate::ids::rules::Rules;

@@ -1,7 +1,7 @@
 //! Integers as decimal text, both ways, as fast as it goes: they are on the path of every request.
 
 /// Most bytes that [`write_i64`] appends: `-9223372036854775808`.
-pub const I64_TEXT_BYTES_MAX: usize = 20;
+pub(crate) const I64_TEXT_BYTES_MAX: usize = 20;
 
 /// The integer that `text` is, or `None`.
 ///

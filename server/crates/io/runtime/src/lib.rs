@@ -45,7 +45,7 @@ use std::net::SocketAddr;
 use std::os::fd::AsFd;
 use std::time::Duration;
 
-pub use affinity::{CpuId, Pinning, default_shards};
+pub use affinity::{Pinning, default_shards};
 pub use choice::{RuntimeChoice, SelectError, Selected};
 pub use kind::RuntimeKind;
 pub use local_notify::LocalNotify;
@@ -56,7 +56,7 @@ pub use wake_filter::{WakeFilter, when_woken};
 ///
 /// A turn usually ends earlier, when no task is ready. The bound keeps a crowd of busy tasks from holding up timers
 /// and new input.
-pub const TASKS_PER_TURN: u32 = 1024;
+pub(crate) const TASKS_PER_TURN: u32 = 1024;
 
 /// How [`Runtime::run`] sets up its thread.
 #[derive(Clone, Debug, Default)]

@@ -75,7 +75,7 @@ impl<T> Mailbox<T> {
     }
 
     /// Appends all waiting messages to `into` and returns how many; does not wait.
-    pub fn try_drain(&mut self, into: &mut Vec<T>) -> usize {
+    pub(crate) fn try_drain(&mut self, into: &mut Vec<T>) -> usize {
         let before = into.len();
         let mut messages = self.shared.lock();
         if into.is_empty() {

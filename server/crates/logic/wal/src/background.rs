@@ -56,7 +56,7 @@ pub fn gives_way() -> bool {
 ///
 /// `nice` says how much of a processor a thread gets, not for how long at a time: once it runs, a shard that wants the same one waits
 /// for the scheduler's next tick, 4 ms on most kernels.
-pub fn give_way() {
+pub(crate) fn give_way() {
     let Some(due) = PAUSE_AT.get() else { return };
     let began = Instant::now();
     if began >= due {

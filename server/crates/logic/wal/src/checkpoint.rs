@@ -26,16 +26,18 @@ use carousel_cluster::planted::{Bug, is_planted};
 use carousel_protocol::{Epoch, Incarnation, NodeId, Seq, ShardId, SlotId};
 
 use crate::extent::{CheckpointExtent, SlotStart};
-use crate::record::{RecordHeader, RecordKind, append_record, decode_record, record_bytes, u32_at, u64_at};
+use crate::record::{
+    LogPosition, RecordHeader, RecordKind, append_record, decode_record, record_bytes, u32_at, u64_at,
+};
 use crate::report::{RecordSink, RecoverError};
-use crate::segment::{FIRST_SEGMENT, LogIdentity, LogPosition, ScanStop, scan_records, segment_name};
+use crate::segment::{FIRST_SEGMENT, LogIdentity, ScanStop, scan_records, segment_name};
 use crate::storage::{Storage, is_full};
 use crate::stream::Stream;
 
 /// The version of the file's layout that this build writes, and the only one it reads.
-pub const CHECKPOINT_VERSION: u32 = 1;
+pub(crate) const CHECKPOINT_VERSION: u32 = 1;
 /// Bytes before the first record.
-pub const CHECKPOINT_HEADER_BYTES: usize = 64;
+pub(crate) const CHECKPOINT_HEADER_BYTES: usize = 64;
 
 const MAGIC: &[u8; 8] = b"CAROUCKP";
 /// The payload of the last record.

@@ -14,22 +14,21 @@ use carousel_protocol::{Incarnation, NodeId, ShardId};
 
 use crate::facts::Facts;
 use crate::log::{Log, LogOptions};
-use crate::record::RecordKind;
+use crate::record::{LogPosition, RecordKind};
 use crate::recover::{
     LastEnd, LogMarks, LogReport, RecordSink, RecoverError, cut_marks, log_bytes, open_log, read_log,
     remove_unneeded, survey_log,
 };
 use crate::run::{RunRecord, RunState};
 use crate::segment::{
-    FIRST_BEHIND_CHECKPOINT, FIRST_SEGMENT, LogIdentity, LogPosition, SEGMENT_BYTES, SegmentHeader,
-    segment_number,
+    FIRST_BEHIND_CHECKPOINT, FIRST_SEGMENT, LogIdentity, SEGMENT_BYTES, SegmentHeader, segment_number,
 };
 use crate::storage::{Storage, is_full, replace_file};
 use crate::sync::SyncError;
 use crate::transactions::{LogNotes, Note, Void};
 
 /// The version of the directory's layout that this build writes. It also reads the earlier ones.
-pub const DATA_DIR_VERSION: u32 = 2;
+pub(crate) const DATA_DIR_VERSION: u32 = 2;
 
 const LOCK_FILE: &str = "carousel.lock";
 const VERSION_FILE: &str = "VERSION";

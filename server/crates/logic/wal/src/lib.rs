@@ -2,12 +2,12 @@
 //!
 //! - [`record`]: the codec of records, also used on the links between shards (pure)
 //! - [`segment`]: the layout of a log's files (pure)
-//! - [`log`]: appending to a log; [`sync`]: making it durable; [`recover`]: reading it at start
+//! - `log`: appending to a log; `sync`: making it durable; [`recover`]: reading it at start
 //! - [`slot_read`]: one slot's records, from a log in use
-//! - [`spare`]: its next segment, made ahead
+//! - `spare`: its next segment, made ahead
 //! - [`transactions`]: which transactions a restart finds complete (pure)
-//! - [`checkpoint`]: the file that lets a log be cut
-//! - [`data_dir`]: versions, lock, generations of logs; [`run`]: what a restart may claim
+//! - `checkpoint`: the file that lets a log be cut
+//! - `data_dir`: versions, lock, generations of logs; [`run`]: what a restart may claim
 //! - [`scrub`]: verifying files in use; [`damaged`]: where a member keeps damaged ones
 //! - `stream`: a long file, written once
 //! - [`storage`]: the file operations all this is made of, on disk and, for tests, in memory
@@ -24,15 +24,15 @@
 
 #[allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "it starts threads")]
 pub mod background;
-pub mod checkpoint;
+mod checkpoint;
 #[allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "it uses the disk")]
 pub mod damaged;
-pub mod data_dir;
+mod data_dir;
 pub mod extent;
 mod facts;
 #[allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "it uses the disk")]
 pub mod hash_seed;
-pub mod log;
+mod log;
 #[allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "it uses the disk")]
 mod platform;
 #[allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "it sets the modes of real files")]
@@ -49,13 +49,13 @@ pub mod segment;
 pub mod set_aside;
 #[allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "it uses the disk")]
 pub mod slot_read;
-pub mod spare;
+mod spare;
 #[allow(clippy::disallowed_methods, reason = "it uses the disk")]
 pub mod starts;
 pub mod storage;
 mod stream;
 #[allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "it runs the thread that syncs")]
-pub mod sync;
+mod sync;
 mod synced_mark;
 pub mod transactions;
 
@@ -66,13 +66,10 @@ pub use checkpoint::{CheckpointEnd, CheckpointHeader, CheckpointWriter};
 pub use data_dir::{DataDir, DataDirError, Layout, RegistrationNote, Rewrite, ShardLog};
 pub use log::{AppendError, CloseError, Cut, Log, LogOptions, LogSync};
 pub use record::{
-    DecodedRecord, LogPosition, RECORD_BYTES_MAX, RECORD_HEADER_BYTES, RecordError, RecordHeader, RecordKind,
-    append_record, append_record_with, decode_record, record_bytes,
+    LogPosition, RECORD_BYTES_MAX, RecordHeader, RecordKind, append_record, decode_record, record_bytes,
 };
-pub use recover::{
-    LastEnd, LogMarks, LogReport, RecordSink, RecoverError, TornEnd, append_clean_stop, append_start,
-};
-pub use run::{NotWhole, RunRecord, RunState, wholeness};
+pub use recover::{LastEnd, LogMarks, LogReport, RecoverError, append_clean_stop, append_start};
+pub use run::{NotWhole, RunState, wholeness};
 pub use segment::LogIdentity;
 pub use spare::SpareJob;
 pub use storage::disk::DiskStorage;

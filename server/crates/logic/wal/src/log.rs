@@ -17,10 +17,10 @@ use rustix::io::Errno;
 
 use crate::checkpoint::{CheckpointEnd, CheckpointHeader};
 use crate::extent::CheckpointExtent;
-use crate::record::{count_records, write_end_record};
+use crate::record::{LogPosition, count_records, write_end_record};
 use crate::segment::{
-    FIRST_SEGMENT, LogIdentity, LogPosition, SEGMENT_BYTES, SEGMENT_HEADER_BYTES, SegmentHeader,
-    WRITE_END_BYTES, segment_name,
+    FIRST_SEGMENT, LogIdentity, SEGMENT_BYTES, SEGMENT_HEADER_BYTES, SegmentHeader, WRITE_END_BYTES,
+    segment_name,
 };
 use crate::slot_read::LogReader;
 use crate::spare::{SpareJob, SpareOrder, allocate, has_plenty};

@@ -20,9 +20,9 @@
 use carousel_protocol::{Epoch, Seq, SlotId};
 
 /// The version of the record layout that this build writes, and the only one it reads.
-pub const RECORD_VERSION: u8 = 1;
+pub(crate) const RECORD_VERSION: u8 = 1;
 /// Bytes of a record before the part that its length and checksum cover.
-pub const RECORD_PRELUDE_BYTES: usize = 8;
+pub(crate) const RECORD_PRELUDE_BYTES: usize = 8;
 /// Bytes of a record before its payload.
 pub const RECORD_HEADER_BYTES: usize = 28;
 /// The longest record, header included: room for the longest key with the longest value and for what surrounds them.
@@ -79,7 +79,7 @@ pub enum RecordKind {
 
 impl RecordKind {
     /// Whether it is the first record of a transfer.
-    pub const fn begins_transfer(self) -> bool {
+    pub(crate) const fn begins_transfer(self) -> bool {
         matches!(self, Self::InstallBegin | Self::RewindBegin)
     }
 
@@ -89,7 +89,7 @@ impl RecordKind {
     }
 
     /// The kind of that number.
-    pub const fn from_u8(raw: u8) -> Option<Self> {
+    pub(crate) const fn from_u8(raw: u8) -> Option<Self> {
         Some(match raw {
             1 => Self::Effects,
             2 => Self::Barrier,
@@ -189,7 +189,7 @@ pub fn append_record_with(out: &mut Vec<u8>, header: &RecordHeader, fill: impl F
 }
 
 /// The record that ends a write to a log: see [`RecordKind::WriteEnd`].
-pub fn write_end_record(salt: u64, synced: u64) -> [u8; RECORD_HEADER_BYTES] {
+pub(crate) fn write_end_record(salt: u64, synced: u64) -> [u8; RECORD_HEADER_BYTES] {
     let slot = const { SlotId::new(0).unwrap() };
     let mut record = header_bytes(&RecordHeader {
         kind: RecordKind::WriteEnd,

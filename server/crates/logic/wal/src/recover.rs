@@ -12,15 +12,15 @@ use carousel_protocol::SlotId;
 
 use crate::checkpoint::{FoundCheckpoint, checkpoint_end, read_checkpoint, remove_rubbish};
 use crate::log::{Cut, Log, LogOptions};
-use crate::record::{RecordHeader, RecordKind};
+use crate::record::{LogPosition, RecordHeader, RecordKind};
 pub use crate::report::*;
 use crate::scan::{LogVisitor, Scan, find_segments};
-use crate::segment::{FIRST_SEGMENT, LogIdentity, LogPosition, is_blank, segment_name, segment_number};
+use crate::segment::{FIRST_SEGMENT, LogIdentity, is_blank, segment_name, segment_number};
 use crate::storage::Storage;
 use crate::transactions::{Void, VoidsBySlot};
 
 /// Gives `visit` the records of the log in `dir` from where its checkpoint says, with their positions, and changes nothing.
-pub fn survey_log<S: Storage>(
+pub(crate) fn survey_log<S: Storage>(
     storage: &S,
     dir: &Path,
     identity: LogIdentity,

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 
 use carousel_protocol::{Epoch, Incarnation, NodeId, Seq, SlotId};
 
+use crate::record::LogPosition;
 use crate::record::{RecordHeader, RecordKind, append_record};
-use crate::segment::LogPosition;
 use crate::storage::Storage;
 
 /// How the last process that wrote to a log may have ended.
@@ -100,7 +100,7 @@ pub struct TornEnd {
 /// The file with which an operator gives up what is behind the damage in a segment of a log. The start that finds it cuts the log there,
 /// does not take the node for one that has everything, and believes the other logs of transactions that this one lacks. It removes
 /// the file when `run` says that it has begun: one that is interrupted before leaves the rest to the next.
-pub fn cut_mark(segment: &Path) -> PathBuf {
+pub(crate) fn cut_mark(segment: &Path) -> PathBuf {
     segment.with_extension(CUT_MARK)
 }
 

@@ -6,8 +6,8 @@
 use carousel_protocol::{Incarnation, ShardId};
 
 use crate::facts::Facts;
+use crate::record::LogPosition;
 use crate::recover::{LastEnd, LogMarks};
-use crate::segment::LogPosition;
 
 /// How a process stands, kept in the file `run` of the data directory.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -10,12 +10,12 @@ use carousel_protocol::Incarnation;
 
 use crate::checkpoint::Reach;
 use crate::log::{SealedSegment, Segment};
-use crate::record::decode_record;
+use crate::record::{LogPosition, decode_record};
 use crate::record::{RecordHeader, RecordKind, record_bytes};
 use crate::report::{LastEnd, LogMarks, LogReport, RecoverError, TornEnd, cut_mark, cut_marks};
 use crate::segment::{
-    Evidence, FIRST_SEGMENT, LogIdentity, LogPosition, SEGMENT_HEADER_BYTES, ScanStop, SegmentHeader,
-    SegmentHeaderError, scan_records, segment_name, segment_number,
+    Evidence, FIRST_SEGMENT, LogIdentity, SEGMENT_HEADER_BYTES, ScanStop, SegmentHeader, SegmentHeaderError,
+    scan_records, segment_name, segment_number,
 };
 use crate::storage::{Storage, StorageFile, is_full, write_all_at};
 use crate::synced_mark;

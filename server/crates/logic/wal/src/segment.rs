@@ -18,23 +18,22 @@ use std::path::PathBuf;
 
 use carousel_protocol::{NodeId, ShardId};
 
-pub use crate::record::LogPosition;
 use crate::record::{
-    RECORD_HEADER_BYTES, RecordError, RecordHeader, RecordKind, decode_record, u32_at, u64_at,
+    LogPosition, RECORD_HEADER_BYTES, RecordError, RecordHeader, RecordKind, decode_record, u32_at, u64_at,
 };
 
 /// The length of a segment, in bytes. A write that is longer gets a segment of its own size.
 pub const SEGMENT_BYTES: u64 = 64 << 20;
 /// The number of the first segment of a log.
-pub const FIRST_SEGMENT: u64 = 1;
+pub(crate) const FIRST_SEGMENT: u64 = 1;
 /// The same where there is a checkpoint of what came before, without which the log is not whole: so it is missed.
 pub const FIRST_BEHIND_CHECKPOINT: u64 = 2;
 /// Bytes of a segment before its first record.
-pub const SEGMENT_HEADER_BYTES: usize = 64;
+pub(crate) const SEGMENT_HEADER_BYTES: usize = 64;
 /// The version of the segment layout that this build writes, and the only one it reads.
-pub const SEGMENT_VERSION: u32 = 1;
+pub(crate) const SEGMENT_VERSION: u32 = 1;
 /// Bytes that every write to a log adds: its `WriteEnd`.
-pub const WRITE_END_BYTES: usize = RECORD_HEADER_BYTES;
+pub(crate) const WRITE_END_BYTES: usize = RECORD_HEADER_BYTES;
 
 const MAGIC: &[u8; 8] = b"CAROULOG";
 
@@ -122,12 +121,12 @@ impl SegmentHeader {
 }
 
 /// The file name of a segment.
-pub fn segment_name(number: u64) -> PathBuf {
+pub(crate) fn segment_name(number: u64) -> PathBuf {
     format!("{number:010}.log").into()
 }
 
 /// The number in a segment's file name, or `None` for another file.
-pub fn segment_number(name: &str) -> Option<u64> {
+pub(crate) fn segment_number(name: &str) -> Option<u64> {
     let digits = name.strip_suffix(".log")?;
     let number = digits.parse().ok()?;
     (segment_name(number).to_str() == Some(name)).then_some(number)
@@ -145,7 +144,7 @@ pub enum ScanStop<E> {
 }
 
 /// Calls `visit` with each record from `offset` on; returns where it stopped, and why.
-pub fn scan_records<E>(
+pub(crate) fn scan_records<E>(
     segment: &[u8],
     mut offset: usize,
     mut visit: impl FnMut(RecordHeader, &[u8]) -> Result<(), E>,

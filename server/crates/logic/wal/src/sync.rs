@@ -19,7 +19,7 @@ use rustix::io::Errno;
 
 use crate::background;
 use crate::background::Share;
-use crate::segment::LogPosition;
+use crate::record::LogPosition;
 use crate::storage::{Storage, StorageFile};
 
 /// When a log is synced, as in the `appendfsync` setting. Whatever the policy, a position that was

@@ -397,6 +397,7 @@ pub(super) fn warning(name: &str, settings: &Settings) -> Option<String> {
 }
 
 /// The part of `docs/reference/settings.md` about them.
+#[cfg(test)]
 pub(super) fn markdown() -> String {
     let mut refused = BTreeMap::<_, Vec<_>>::new();
     let mut not_done = BTreeMap::<_, Vec<_>>::new();

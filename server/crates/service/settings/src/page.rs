@@ -3,7 +3,7 @@
 use super::TABLE;
 
 /// The table, and what is not in it, as Markdown: the text of `docs/reference/settings.md`.
-pub fn markdown() -> String {
+fn markdown() -> String {
     let mut out = String::from(
         "# Settings\n\n\
          ```\ncarousel-server [FILE] [--setting value]...\n```\n\n\

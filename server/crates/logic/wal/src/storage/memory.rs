@@ -228,7 +228,7 @@ impl MemoryStorage {
     }
 
     /// The ranges, of whichever file, that were [written back](StorageFile::write_back), in order.
-    pub fn written_back(&self) -> Vec<Range<u64>> {
+    pub(crate) fn written_back(&self) -> Vec<Range<u64>> {
         self.disk().written_back.clone()
     }
 

@@ -8,9 +8,7 @@ use carousel_shard::limits::{BULK_BYTES_MAX, SHARDS_MAX};
 
 use super::announce::check_zone;
 use super::host::{check_host_name, parse_addresses};
-pub use super::page::markdown;
-pub use super::spec::{Kind, SettingSpec};
-use super::spec::{fixed, live};
+use super::spec::{Kind, SettingSpec, fixed, live};
 use super::values::no_space;
 use super::{
     AppendFsync, BULK_BYTES_MIN, CrossSlot, DebugCommand, EndpointType, EvictionPolicy, LogLevel, Pinning,

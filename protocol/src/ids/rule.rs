@@ -35,7 +35,7 @@ pub enum RuleError {
     /// The first begins with the second.
     #[error("the prefix '{}' is already covered by '{}'", printable(.0), printable(.1))]
     Covered(String, String),
-    /// This one exceeds [`PREFIX_BYTES_MAX`].
+    /// This one exceeds `PREFIX_BYTES_MAX`.
     #[error("the prefix '{}' is longer than {PREFIX_BYTES_MAX} bytes", printable(.0))]
     TooLong(String),
     /// They exceed [`PREFIXES_MAX`].

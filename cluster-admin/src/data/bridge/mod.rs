@@ -86,7 +86,7 @@ async fn serve(node: &Target, args: &BridgeArgs) -> Result<Verdict> {
     };
     let requests = control::bind(&directory)?;
     let source = Box::pin(Source::open(node, &directory)).await?;
-    let mut progress = Progress::new(source.id())?;
+    let mut progress = Progress::new(source.id());
     let (outlet, rules) = match &args.to {
         Some(address) => {
             let target =

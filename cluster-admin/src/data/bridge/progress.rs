@@ -68,8 +68,8 @@ pub struct Progress {
 }
 
 impl Progress {
-    pub fn new(source: &str) -> Result<Self> {
-        Ok(Self {
+    pub fn new(source: &str) -> Self {
+        Self {
             source: source.to_owned(),
             replication_id: super::random_id(),
             read_at: None,
@@ -78,7 +78,7 @@ impl Progress {
             moments: VecDeque::new(),
             followers: BTreeMap::new(),
             last_link: 0,
-        })
+        }
     }
 
     pub fn add_target(&mut self, address: &str) {

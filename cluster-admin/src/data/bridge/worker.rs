@@ -78,7 +78,7 @@ pub fn spawn(
         if !directory.state().source.is_empty() {
             say("keys are copied again, because the bridge has restarted");
         }
-        let mirror = Mirror::new(rules, directory.path())?;
+        let mirror = Mirror::new(rules, directory.path());
         Worker { directory, outlet, mirror, progress }.run(jobs)
     };
     let (end, ended) = oneshot::channel();

@@ -348,7 +348,7 @@ impl Client {
     }
 
     fn item(&self, key: Vec<u8>, dump: Reply, expiry: Reply) -> Result<Item> {
-        let context = || format!("cannot read key \"{}\"", printable(key));
+        let context = || format!("cannot read key \"{}\"", printable(&key));
         let time = accepted(expiry).with_context(context)?.as_integer().with_context(context)?;
         let payload = match accepted(dump).with_context(context)? {
             Reply::Bulk(payload) if time != -2 => Some(payload),

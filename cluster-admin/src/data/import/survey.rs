@@ -83,7 +83,7 @@ impl Survey {
         if first.source != source {
             self.problems.push(format!(
                 "the function library \"{}\" of {} was left out, because {} has other code under that name",
-                printable(name),
+                printable(&name),
                 file.name(),
                 first.dump_name
             ));

@@ -211,16 +211,16 @@ pub struct Mirror {
 
 impl Mirror {
     /// Temporary files go to `directory`.
-    pub fn new(rules: Rules, directory: &Path) -> Result<Self> {
+    pub fn new(rules: Rules, directory: &Path) -> Self {
         let tables = Tables::new(ShardId(0), 1, KeyHasher::new(RandomState::new().hash_one(0)));
-        Ok(Self {
+        Self {
             data: Data { tables, definitions: Definitions::default() },
             filter: Filter { rules, left_out: KeySet::default(), libraries_left_out: Vec::new() },
             translator: Translator::new(rules.abilities.flavour, super::random_id()),
             stale: Stale::default(),
             replaced: Vec::new(),
             held: Held::new(directory),
-        })
+        }
     }
 
     pub fn abilities(&self) -> Abilities {

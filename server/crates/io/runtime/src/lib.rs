@@ -12,7 +12,7 @@
 //!
 //! * Ready tasks run first-in first-out. A task woken by a running task runs after every task that was ready before.
 //! * So a task which waits on a [`LocalNotify`] that each connection task sets runs once after all connections that were
-//!   ready in this turn. Where more than [`TASKS_PER_TURN`] tasks are ready (for glommio: where they take longer than a
+//!   ready in this turn. Where more than `TASKS_PER_TURN` tasks are ready (for glommio: where they take longer than a
 //!   tenth of a second), the runtime looks for I/O in between; the order stays.
 //! * The future given to [`Runtime::run`] itself has no such place: it may be polled between any two turns, even without
 //!   having been woken. Work whose order matters belongs in a spawned task.

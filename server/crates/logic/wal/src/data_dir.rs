@@ -350,13 +350,13 @@ impl<S: Storage> DataDir<S> {
         self.registration.max(last_run) > Incarnation(0)
     }
 
-    /// What followed from an operator's having [given up](crate::recover::cut_mark) a part of a log is in all logs, durably.
+    /// What followed from an operator's having given up a part of a log is in all logs, durably.
     pub fn forget_cuts(&self) -> Result<(), DataDirError> {
         let mut marks = self.cut_marks()?.into_values().flatten();
         marks.try_for_each(|mark| self.storage.remove_file(&mark)).map_err(|error| self.io_error(error))
     }
 
-    /// By log, the marks with which an operator has [given up](crate::recover::cut_mark) its end; without those that have none.
+    /// By log, the marks with which an operator has given up its end; without those that have none.
     pub fn cut_marks(&self) -> Result<BTreeMap<ShardId, Vec<PathBuf>>, DataDirError> {
         let marks = (0..self.layout.shards).map(ShardId).map(|shard| {
             Ok((shard, cut_marks(&self.storage, &self.shard_dir(self.layout.generation, shard))?))

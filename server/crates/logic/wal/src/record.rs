@@ -7,7 +7,7 @@
 //! |---|---|---|
 //! | 0 | 4 | `len`: bytes that follow the first eight |
 //! | 4 | 4 | CRC-32C of those `len` bytes |
-//! | 8 | 1 | version, [`RECORD_VERSION`] |
+//! | 8 | 1 | version, `RECORD_VERSION` |
 //! | 9 | 1 | [`RecordKind`] |
 //! | 10 | 2 | slot |
 //! | 12 | 8 | epoch |
@@ -71,7 +71,7 @@ pub enum RecordKind {
     Settled = 14,
     /// All of the slot has been given; only in checkpoints. Payload: from where on the log goes on.
     CheckpointSlot = 15,
-    /// All of the checkpoint has been given. See [`crate::checkpoint`].
+    /// All of the checkpoint has been given. See the module `checkpoint`.
     CheckpointEnd = 16,
     /// As `InstallBegin`, but the transfer's parts change the present copy instead of an empty one. Only in logs.
     RewindBegin = 17,

@@ -51,7 +51,7 @@ pub struct LogIdentity {
 /// | offset | bytes | field |
 /// |---|---|---|
 /// | 0 | 8 | `CAROULOG` |
-/// | 8 | 4 | version, [`SEGMENT_VERSION`] |
+/// | 8 | 4 | version, `SEGMENT_VERSION` |
 /// | 12 | 2 | shard |
 /// | 14 | 2 | zero |
 /// | 16 | 20 | node id |
@@ -132,7 +132,7 @@ pub(crate) fn segment_number(name: &str) -> Option<u64> {
     (segment_name(number).to_str() == Some(name)).then_some(number)
 }
 
-/// What [`scan_records`] stopped at.
+/// What `scan_records` stopped at.
 #[derive(Debug)]
 pub enum ScanStop<E> {
     /// What follows is damaged, torn or was never written.

@@ -228,6 +228,7 @@ impl MemoryStorage {
     }
 
     /// The ranges, of whichever file, that were [written back](StorageFile::write_back), in order.
+    #[cfg(test)]
     pub(crate) fn written_back(&self) -> Vec<Range<u64>> {
         self.disk().written_back.clone()
     }

@@ -12,30 +12,14 @@ pub enum VarintError {
     TooLong,
 }
 
-#[inline]
-fn each_byte(mut value: u64, mut put: impl FnMut(u8)) {
-    while value >= 0x80 {
-        put(value as u8 | 0x80);
-        value >>= 7;
-    }
-    put(value as u8);
-}
-
 /// Appends a number.
 #[inline]
-pub fn put_varint(out: &mut Vec<u8>, value: u64) {
-    each_byte(value, |byte| out.push(byte));
-}
-
-/// Writes a number at the beginning of `out`, which must have room for it; returns how many bytes it takes.
-#[inline]
-pub(crate) fn write_varint(out: &mut [u8], value: u64) -> usize {
-    let mut bytes = 0;
-    each_byte(value, |byte| {
-        out[bytes] = byte;
-        bytes += 1;
-    });
-    bytes
+pub fn put_varint(out: &mut Vec<u8>, mut value: u64) {
+    while value >= 0x80 {
+        out.push(value as u8 | 0x80);
+        value >>= 7;
+    }
+    out.push(value as u8);
 }
 
 /// How many bytes a number takes.
@@ -75,9 +59,7 @@ mod tests {
         for value in [0, 1, 127, 128, 300, u64::from(u32::MAX), u64::MAX] {
             let mut bytes = Vec::new();
             put_varint(&mut bytes, value);
-            let mut written = [0; VARINT_BYTES_MAX];
-            assert_eq!(write_varint(&mut written, value), bytes.len());
-            assert_eq!((&written[..bytes.len()], varint_bytes(value)), (&bytes[..], bytes.len()));
+            assert_eq!(varint_bytes(value), bytes.len());
             let mut rest = &bytes[..];
             assert_eq!((take_varint(&mut rest), rest), (Ok(value), &[][..]));
         }

@@ -8,7 +8,8 @@ use tokio::time::Instant;
 use super::{Call, ClusterClient};
 use crate::connection::session::{OpenError, Session};
 use crate::node::Node;
-use crate::{Connection, Outcome, RequestError};
+use crate::operation::Outcome;
+use crate::{Connection, RequestError};
 
 /// A node that owes a reply and sends nothing for this long is suspected of having failed.
 pub(super) const SUSPECT_AFTER: Duration = Duration::from_millis(200);

@@ -9,8 +9,9 @@ use carousel_protocol::SlotId;
 use carousel_protocol::resp::Reply;
 
 use super::{Call, ClusterClient, database};
+use crate::operation::Outcome;
 use crate::waits::Waited;
-use crate::{Address, ClientError, Intent, Outcome, RequestError, RetryOptions};
+use crate::{Address, ClientError, Intent, RequestError, RetryOptions};
 
 /// The kind of connection for a call. Only `Ordinary` follows the handle's read policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

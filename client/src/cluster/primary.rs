@@ -7,7 +7,8 @@ use carousel_protocol::resp::Reply;
 use super::attempt::{SUSPECT_AFTER, Stage};
 use super::{Call, ClusterClient, Lane};
 use crate::connection::session::{OpenError, Session};
-use crate::{Address, Intent, Operation, Outcome};
+use crate::operation::{Operation, Outcome};
+use crate::{Address, Intent};
 
 /// How often an attempt at a silent node checks whether the slot has a new primary.
 const RECHECK_PAUSE: Duration = Duration::from_millis(100);

@@ -12,7 +12,8 @@ use super::attempt::SUSPECT_AFTER;
 use super::{Call, ClusterClient};
 use crate::connection::session::{OpenError, Session};
 use crate::node::Node;
-use crate::{Address, Outcome, ReadPolicy};
+use crate::operation::Outcome;
+use crate::{Address, ReadPolicy};
 
 /// Added to the measured latency of a copy that declines a read, which then costs a second request.
 const DECLINE_PENALTY: Duration = Duration::from_millis(10);

@@ -135,7 +135,7 @@ impl LockRequest {
 impl ClusterClient {
     /// `CO.OPEN`: opens a session in the slot of `key`. It ends after `ttl` (1 s to 10 min) without a ping.
     pub async fn co_open(&self, key: impl AsRef<[u8]>, ttl: Duration) -> Result<SessionId, ClientError> {
-        self.open(&Args::new("CO.OPEN", key.as_ref()).number(ttl.as_millis())).await
+        self.open_session(&Args::new("CO.OPEN", key.as_ref()).number(ttl.as_millis())).await
     }
 
     /// `CO.OPEN ... NOFLUSH`: as [`Self::co_open`], for a session that outlives a flush with its locks.
@@ -144,7 +144,7 @@ impl ClusterClient {
         key: impl AsRef<[u8]>,
         ttl: Duration,
     ) -> Result<SessionId, ClientError> {
-        self.open(&Args::new("CO.OPEN", key.as_ref()).number(ttl.as_millis()).arg("NOFLUSH")).await
+        self.open_session(&Args::new("CO.OPEN", key.as_ref()).number(ttl.as_millis()).arg("NOFLUSH")).await
     }
 
     /// `CO.PING`: restarts the session's ttl and returns it. The server may forget the requests up to `ack`.
@@ -290,10 +290,10 @@ impl ClusterClient {
         let args = Args::new("CO.OPEN", key).number(ttl.as_millis());
         let args = if outlives_flush { args.arg("NOFLUSH") } else { args };
         let args = args.option("HOST", HOST.as_ref()).arg("PID").number(std::process::id());
-        self.open(&args).await
+        self.open_session(&args).await
     }
 
-    async fn open(&self, args: &Args) -> Result<SessionId, ClientError> {
+    async fn open_session(&self, args: &Args) -> Result<SessionId, ClientError> {
         // A repeat leaves an empty session behind, which expires.
         match self.repeat(Lane::Primary, args).await {
             Err(ClientError::Refused { address, text }) if is_from_old_server(&text) => {

@@ -45,7 +45,7 @@ use std::net::SocketAddr;
 use std::os::fd::AsFd;
 use std::time::Duration;
 
-pub use affinity::{Pinning, default_shards};
+pub use affinity::{CpuId, Pinning, default_shards};
 pub use choice::{RuntimeChoice, SelectError, Selected};
 pub use kind::RuntimeKind;
 pub use local_notify::LocalNotify;

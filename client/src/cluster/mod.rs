@@ -24,11 +24,11 @@ pub(crate) use self::lane::Lane;
 use crate::changes::{ChangeFeed, Cursor, FeedError};
 use crate::connection::session::{Selection, Session};
 use crate::node::Node;
+use crate::operation::{Next, Operation, Outcome};
 use crate::read_policy::suits_replicas;
 use crate::replicas::Replicas;
-use crate::{
-    Address, ClientError, Intent, Next, Operation, Options, Outcome, ReadPolicy, RetryOptions, Router,
-};
+use crate::router::Router;
+use crate::{Address, ClientError, Intent, Options, ReadPolicy, RetryOptions};
 
 /// Asks the right node for each key and follows the cluster as it changes. Clones share everything.
 ///

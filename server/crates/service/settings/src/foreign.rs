@@ -4,6 +4,7 @@
 //! accepted, remembered for `CONFIG GET`, and reported when set. Some would be missed: those are refused unless
 //! they say what is the case anyway.
 
+#[cfg(test)]
 use std::collections::BTreeMap;
 
 use Values::{Integer, Memory, OneOf, Primary, SomeOf, Text, YesNo};

@@ -314,10 +314,10 @@ pub struct Databases {
     pub is_standalone: bool,
     /// Lines for the operator.
     pub notes: Vec<String>,
-    /// Databases take writes while they change their mode. That needs all nodes to be upgraded.
+    /// Always true. The tools of version 0.6.0 read it.
     #[serde(default)]
     pub changes_online: bool,
-    /// Databases can be partly sharded. That needs all nodes to be upgraded.
+    /// Likewise.
     #[serde(default)]
     pub takes_prefixes: bool,
     /// The running change of mode.

@@ -5,8 +5,6 @@ pub mod admin;
 pub mod balance;
 pub mod command_table;
 #[doc(hidden)]
-pub mod feature;
-#[doc(hidden)]
 pub mod feed;
 pub mod ids;
 mod key_crc;
@@ -25,3 +23,9 @@ pub use slot_map::{SlotMap, SlotRun};
 /// What is added to a node's client port to get its peer port unless a setting says otherwise, as Redis does for its
 /// cluster bus.
 pub const PEER_PORT_OFFSET: u16 = 10_000;
+
+/// The payload of an enum variant that no supported version sends. It has no value, so such a message does not decode.
+///
+/// Postcard names a variant by its position. So a variant that goes out of use becomes `RetiredN(Retired)`, where N is that position.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, serde::Serialize, serde::Deserialize)]
+pub enum Retired {}

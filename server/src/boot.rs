@@ -28,13 +28,13 @@ use carousel_wal::{DataDir, DiskStorage, LogPosition};
 use futures::channel::oneshot;
 use tokio::sync::mpsc;
 
-use crate::config::host_port;
 use crate::data_dir;
 pub use crate::data_dir::DirChoice;
 use crate::descriptors::clients_possible;
-pub use crate::moved::boot::*;
 use crate::shard_start::spawn_shards;
 use crate::worker::{Cores, Message, ShardContext};
+use carousel_cluster::config::host_port;
+use carousel_runtime::random::random_bytes;
 
 /// Runs a node until it is told to stop. `set_log_level` is called when the setting `loglevel` changes.
 ///

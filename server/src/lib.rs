@@ -11,7 +11,6 @@ pub mod descriptors;
 mod execute;
 pub mod log_file;
 pub mod log_filter;
-mod moved;
 mod plan;
 pub mod platform;
 mod pubsub;
@@ -21,7 +20,3 @@ mod shard_start;
 mod shard_thread;
 mod transaction;
 mod worker;
-
-pub use carousel_cluster::{config, placement, planted};
-pub use carousel_commands::Now;
-pub use moved::root::*;

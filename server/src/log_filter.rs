@@ -4,32 +4,6 @@ use carousel_settings::LogLevel;
 use tracing::level_filters::LevelFilter;
 use tracing_subscriber::EnvFilter;
 
-/// Modules that released versions logged under `carousel_server::`, and where they log now.
-const MOVED: [(&str, &str); 11] = [
-    ("acl", "carousel_acl"),
-    ("admin", "carousel_admin"),
-    ("clients", "carousel_node::clients"),
-    ("control", "carousel_control"),
-    ("http", "carousel_http"),
-    ("load", "carousel_control::startup::load"),
-    ("node", "carousel_node"),
-    ("peer", "carousel_peer"),
-    ("raft", "carousel_raft"),
-    ("settings", "carousel_settings"),
-    ("tls", "carousel_tls"),
-];
-
-/// The directives for the moved modules that this directive covers.
-fn for_moved(directive: &str) -> impl Iterator<Item = String> {
-    MOVED.into_iter().filter_map(move |(module, target)| {
-        let rest = directive.strip_prefix("carousel_server")?;
-        // The crate's own directive covers its modules. One for a module would override a later one for the crate.
-        let rest = Some(rest).filter(|rest| rest.starts_with("::") || !target.contains("::"))?;
-        let rest = rest.strip_prefix("::").map_or(Some(rest), |path| path.strip_prefix(module))?;
-        rest.starts_with([':', '=', '[']).then(|| format!("{target}{rest}"))
-    })
-}
-
 /// The filter of a level.
 pub fn of_level(level: LogLevel) -> String {
     // What the Raft library says about itself is for its own developers.
@@ -49,10 +23,7 @@ pub fn of_text(text: &str) -> Result<String, String> {
     if let Some(word) = words.iter().find(|word| !is_level(word) && !word.contains(['=', '['])) {
         return Err(format!("'{word}' is no level; those are error, warn, info, debug, trace and off"));
     }
-    // A later directive replaces an earlier one for the same target, so the more specific ones come last.
-    let (whole, parts): (Vec<&str>, Vec<&str>) = words.iter().partition(|word| !word.contains("::"));
-    let moved = whole.into_iter().chain(parts).flat_map(for_moved);
-    let text = moved.chain(words.iter().map(|word| (*word).to_owned())).collect::<Vec<_>>().join(",");
+    let text = words.join(",");
     EnvFilter::try_new(&text).map(|_| text).map_err(|error| error.to_string())
 }
 
@@ -67,13 +38,10 @@ mod tests {
             ("verbose", "debug,openraft=off"),
             ("nothing", "off,openraft=off"),
             ("info, carousel_raft=debug", "info,carousel_raft=debug"),
-            ("info, carousel_server::raft=debug", "carousel_raft=debug,info,carousel_server::raft=debug"),
-            ("carousel_server::proxy=debug", "carousel_server::proxy=debug"),
+            ("carousel_server::relay=debug", "carousel_server::relay=debug"),
         ] {
             assert_eq!(of_text(text).as_deref(), Ok(filter));
         }
-        assert!(of_text("carousel_server=debug").unwrap().contains("carousel_control=debug"));
-        assert!(!of_text("carousel_server=warn,carousel_control=debug").unwrap().contains("::"));
         for text in ["inof", "info,verbos", "bogus==x"] {
             assert!(of_text(text).is_err(), "{text}");
         }

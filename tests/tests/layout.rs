@@ -11,9 +11,6 @@ use std::path::{Path, PathBuf};
 use syn::visit::{self, Visit};
 use syn::{Attribute, Item, ItemMod, ItemUse, UseTree};
 
-/// Re-exports old public paths, so it names every module.
-const REEXPORTS_ONLY: &str = "moved";
-
 /// The server's modules that belong to the layer of another top-level module. The longest match counts.
 const SERVER_LAYERS: Layers = &[
     (
@@ -165,7 +162,6 @@ fn imports(root: &Path, layers: Layers) -> Graph {
     let mut walker = Walker { layers, directory: root.parent().unwrap().into(), ..Walker::default() };
     walker.read(root.into());
     let Walker { mut named, root_names, .. } = walker;
-    named.remove(REEXPORTS_ONLY);
     for (from, names) in &mut named {
         let module_of = |(name, file)| (root_names.get(&name).cloned().unwrap_or(name), file);
         *names = std::mem::take(names).into_iter().map(module_of).filter(|(to, _)| to != from).collect();
@@ -230,46 +226,6 @@ fn no_crate_has_an_import_cycle() {
         found.extend(cycles(&root, layers).into_iter().map(|edge| format!("{name}: {edge}")));
     }
     assert!(found.is_empty(), "these imports form cycles:\n{}", found.join("\n"));
-}
-
-/// All later commands share one `CommandId`, so these expressions would be wrong for them. Each comes with its replacement.
-const WRONG_FOR_LATER_COMMANDS: [(&str, &str); 7] = [
-    (".id.group()", ".group_id()"),
-    (".id.is_coordination()", ".is_coordination()"),
-    ("spec.id.into()", "spec.entry()"),
-    ("spec.id.index()", "spec.entry().index()"),
-    ("spec.id as ", "spec.entry().index()"),
-    ("== spec.id", "== spec.entry()"),
-    ("!= spec.id", "!= spec.entry()"),
-];
-
-#[test]
-fn no_code_takes_a_commands_id_for_its_identity() {
-    let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
-    let mut paths = ["server/src", "server/crates", "client/src", "cluster-admin/src"]
-        .map(|name| workspace.join(name))
-        .to_vec();
-    let mut found = Vec::new();
-    while let Some(path) = paths.pop() {
-        if path.is_dir() {
-            paths.extend(fs::read_dir(&path).unwrap().map(|entry| entry.unwrap().path()));
-            continue;
-        }
-        if path.extension().is_none_or(|extension| extension != "rs") {
-            continue;
-        }
-        let text = fs::read_to_string(&path).unwrap();
-        // Elsewhere a `spec` describes a member of the cluster.
-        let is_about_commands = !["logic/cluster", "service/control", "io/raft"]
-            .iter()
-            .any(|name| path.starts_with(workspace.join("server/crates").join(name)));
-        for (wrong, right) in WRONG_FOR_LATER_COMMANDS {
-            if is_about_commands && text.contains(wrong) {
-                found.push(format!("{}: replace `{wrong}` by `{right}`", path.display()));
-            }
-        }
-    }
-    assert!(found.is_empty(), "{found:#?}");
 }
 
 #[test]

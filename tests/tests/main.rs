@@ -15,3 +15,4 @@ mod packaging;
 mod peer;
 mod runtime_contract;
 mod single_node;
+mod variants;

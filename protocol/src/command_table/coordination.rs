@@ -1,35 +1,31 @@
 //! The rows of the `CO.*` commands, and the syntax of `CO.EXEC`.
 //!
-//! `later.rs` has the rows of `CO.WAIT`, `CO.POLL` and `CO.CANCEL`. Each other command declares only argument 1 as a key, so that any cluster client can route it. [`Batch`] finds the other
+//! A command with keys declares only argument 1 as a key, so that any cluster client can route it. [`Batch`] finds the other
 //! keys and the commands inside a `CO.EXEC`.
 
 use super::Arity::{AtLeast, Exactly};
 use super::KeyAccess::{Change, Look, Update};
 use super::Tip::NondeterministicOutput;
 use super::flags::{GROWING, WRITE};
-use super::{CommandId, CommandSpec, Flags, Group, Keys, NewerOption, Place, command, lookup};
-use crate::feature::Feature;
+use super::{CommandId, CommandSpec, Flags, Group, Keys, Place, command, lookup};
 use crate::resp::Argv;
 use crate::resp::number::parse_i64;
 
 /// The [`CommandSpec::group`](field@CommandSpec::group) of these commands.
 pub const GROUP: &str = "coordination";
 
+const OUTSIDE_TRANSACTIONS: &[Flags] = &[Flags::NOSCRIPT, Flags::NO_MULTI];
+
 pub(super) const ROWS: &[CommandSpec] = &[
     command(CommandId::CoOpen, "CO.OPEN", AtLeast(3), Keys::FIRST, Place::Key, GROWING)
         .access(&[Look])
         .tips(&[NondeterministicOutput])
-        .newer_options(&[
-            NewerOption { feature: Feature::NoFlush, is_in: has_session_option },
-            NewerOption { feature: Feature::SessionOwners, is_in: names_process },
-        ])
         .docs("0.1.0", "Opens a session in the key's slot."),
     command(CommandId::CoPing, "CO.PING", AtLeast(3), Keys::FIRST, Place::Key, WRITE)
         .access(&[Look])
         .docs("0.1.0", "Keeps a session alive, and optionally acknowledges request numbers."),
     command(CommandId::CoClose, "CO.CLOSE", AtLeast(3), Keys::FIRST, Place::Key, WRITE)
         .access(&[Update])
-        .newer_options(&[NewerOption { feature: Feature::VisibleLocks, is_in: has_session_option }])
         .docs("0.1.0", "Ends a session, and removes its ephemeral keys and lock entries."),
     command(CommandId::CoPut, "CO.PUT", AtLeast(2), Keys::FIRST, Place::Key, GROWING)
         .access(&[Update])
@@ -44,7 +40,6 @@ pub(super) const ROWS: &[CommandSpec] = &[
         Place::Blocking,
         &[Flags::READONLY, Flags::BLOCKING],
     )
-    .newer_options(&[NewerOption { feature: Feature::SharedWaits, is_in: has_newer_watch_option }])
     .docs("0.1.0", "Reads the changes of tracked keys after a cursor. BLOCK waits for one."),
     command(CommandId::CoExec, "CO.EXEC", AtLeast(2), Keys::FIRST, Place::Key, GROWING)
         .access(&[Look])
@@ -62,37 +57,30 @@ pub(super) const ROWS: &[CommandSpec] = &[
     command(CommandId::CoUnlock, "CO.UNLOCK", Exactly(4), Keys::FIRST, Place::Key, WRITE)
         .access(&[Update])
         .docs("0.1.0", "Releases a lock or leaves its queue."),
+    command(CommandId::CoWait, "CO.WAIT", AtLeast(3), Keys::NONE, Place::Connection, OUTSIDE_TRANSACTIONS)
+        .docs("0.6.0", "Runs a CO.WATCH or CO.LOCK in the background of the connection."),
+    command(
+        CommandId::CoPoll,
+        "CO.POLL",
+        AtLeast(1),
+        Keys::NONE,
+        Place::Connection,
+        &[Flags::NOSCRIPT, Flags::NO_MULTI, Flags::BLOCKING],
+    )
+    .docs("0.6.0", "Returns the replies of the connection's waits that have ended. BLOCK waits for one."),
+    command(
+        CommandId::CoCancel,
+        "CO.CANCEL",
+        AtLeast(2),
+        Keys::NONE,
+        Place::Connection,
+        OUTSIDE_TRANSACTIONS,
+    )
+    .docs("0.6.0", "Ends waits of the connection without a reply."),
 ];
 
-/// Whether a `CO.OPEN` or `CO.CLOSE` has more than its two required arguments.
-fn has_session_option(argv: Argv<'_>) -> bool {
-    argv.len() > 3
-}
-
-/// Whether a `CO.OPEN` has `HOST` or `PID`. The client's node adds `ADDR` by itself, so that option must never be refused.
-fn names_process(argv: Argv<'_>) -> bool {
-    has_option(argv, &["HOST", "PID"])
-}
-
-fn has_newer_watch_option(argv: Argv<'_>) -> bool {
-    has_option(argv, &["IFABSENT", "IFVALUE", "MAXBYTES"])
-}
-
-/// Whether a command with two required arguments has one of these options.
-fn has_option(argv: Argv<'_>, names: &[&str]) -> bool {
-    argv.iter().skip(3).any(|word| names.iter().any(|name| word.eq_ignore_ascii_case(name.as_bytes())))
-}
-
-impl CommandId {
-    /// Whether it is one of the `CO.*` commands.
-    #[inline]
-    pub const fn is_coordination(self) -> bool {
-        Self::CoOpen as u16 <= self as u16 && self as u16 <= Self::CoUnlock as u16
-    }
-}
-
 impl CommandSpec {
-    /// Whether it is one of the `CO.*` commands, the later ones included.
+    /// Whether it is one of the `CO.*` commands.
     #[inline]
     pub const fn is_coordination(&self) -> bool {
         matches!(self.group_id, Group::Coordination)

@@ -81,10 +81,10 @@ impl From<CommandId> for EntryId {
 }
 
 impl CommandSpec {
-    /// The command's own entry. Unlike [`id`](Self::id), it differs between any two commands.
+    /// The command's own entry.
     #[inline]
     pub const fn entry(&self) -> EntryId {
-        EntryId(self.position)
+        EntryId(self.id as u16)
     }
 
     /// What a request is counted as: its subcommand, if it has a known one.

@@ -6,24 +6,13 @@ use super::Tip::{
     AllSucceed, NondeterministicOrder, NondeterministicOutput, OwnAggregate, ToAllShards, ToSome,
 };
 use super::flags::{ALWAYS, FAST_READ, FAST_WRITE, GROWING, READ, WRITE};
-use super::{
-    CommandId, CommandSpec, Flags, Keys, Merge, NewerOption, Place, SubcommandSpec, command, subcommand,
-};
-use crate::feature::Feature;
-use crate::resp::Argv;
+use super::{CommandId, CommandSpec, Flags, Keys, Merge, Place, SubcommandSpec, command, subcommand};
 
 const DANGEROUS_READ: &[Flags] = &[Flags::READONLY, Flags::DANGEROUS];
 const DANGEROUS_WRITE: &[Flags] = &[Flags::WRITE, Flags::DANGEROUS];
 const DANGEROUS_FAST_WRITE: &[Flags] = &[Flags::WRITE, Flags::FAST, Flags::DANGEROUS];
 const DANGEROUS_GROWING: &[Flags] = &[Flags::WRITE, Flags::DENYOOM, Flags::DANGEROUS];
 const DANGEROUS_GROWING_ASKING: &[Flags] = &[Flags::WRITE, Flags::DENYOOM, Flags::DANGEROUS, Flags::ASKING];
-
-/// An older node would not understand `ENDSESSIONS`, and would keep its part of the keys.
-const FLUSH_OPTIONS: &[NewerOption] = &[NewerOption { feature: Feature::NoFlush, is_in: ends_sessions }];
-
-fn ends_sessions(argv: Argv<'_>) -> bool {
-    argv.iter().any(|arg| arg.eq_ignore_ascii_case(b"ENDSESSIONS"))
-}
 
 pub(super) const ROWS: &[CommandSpec] = &[
     command(CommandId::Del, "DEL", AtLeast(2), Keys::ALL, Place::Key, WRITE)
@@ -80,12 +69,10 @@ pub(super) const ROWS: &[CommandSpec] = &[
     command(CommandId::FlushAll, "FLUSHALL", AtLeast(1), Keys::NONE, Place::AllShards, DANGEROUS_WRITE)
         .merge(Merge::Ok)
         .group("server")
-        .newer_options(FLUSH_OPTIONS)
         .docs("1.0.0", "Empties every database, in the slots that this node leads."),
     command(CommandId::FlushDb, "FLUSHDB", AtLeast(1), Keys::NONE, Place::AllShards, DANGEROUS_WRITE)
         .merge(Merge::Ok)
         .group("server")
-        .newer_options(FLUSH_OPTIONS)
         .docs("1.0.0", "Empties the selected database, in the slots that this node leads."),
     command(CommandId::Touch, "TOUCH", AtLeast(2), Keys::ALL, Place::Key, FAST_READ)
         .access(&[Look])

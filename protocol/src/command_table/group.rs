@@ -1,6 +1,6 @@
 //! The groups of commands, as a type.
 
-use super::{CommandId, CommandSpec};
+use super::CommandSpec;
 
 macro_rules! groups {
     ($($variant:ident $name:literal)*) => {
@@ -53,14 +53,6 @@ impl Group {
             index += 1;
         }
         panic!("a row names its group with `.group(...)`")
-    }
-}
-
-impl CommandId {
-    /// The command's group. For a row, use [`CommandSpec::group_id`], which is also right for later commands.
-    #[inline]
-    pub fn group(self) -> Group {
-        self.spec().group_id
     }
 }
 

@@ -1,6 +1,6 @@
 //! The commands as data: everything about a command that is not its execution.
 //!
-//! One row per command: in the file of its group, or in `later.rs` if it came after version 0.5.0. From these rows come the arity check,
+//! One row per command: in the file of its group. From these rows come the arity check,
 //! the keys and with them the slot and shard, whether a write needs a quorum, and the replies of `COMMAND`.
 //! The facts are those of Redis 7.2 where the command exists there, and otherwise those of Redis 8 or Valkey.
 
@@ -12,7 +12,6 @@ mod docs;
 mod entries;
 mod extensions;
 mod flags;
-mod gate;
 mod generic;
 mod geo;
 mod group;
@@ -22,7 +21,6 @@ mod hyperloglog;
 mod key_descriptions;
 mod key_specs;
 mod keys;
-mod later;
 mod lists;
 mod lookup;
 #[cfg(test)]
@@ -44,18 +42,15 @@ mod transactions;
 use std::iter::{Chain, StepBy};
 use std::ops::Range;
 
-use crate::feature::Feature;
 use crate::resp::Argv;
 pub use arguments::{Argument, Times, arguments_of};
 pub use docs::{Change, complexity_of, deprecation_of, doc_flags_of, history_of};
 pub use entries::{ENTRY_COUNT, EntryId};
 pub use flags::Flags;
-use gate::NewerOption;
 pub use group::Group;
 pub use key_descriptions::{KeyDescription, SearchStep, SearchValue};
 pub use key_specs::{KeyAccess, KeyPlaces, KeySpec};
 pub use keys::{KeyOption, Keys};
-pub use later::LaterId;
 pub use lookup::lookup;
 pub use tips::Tip;
 
@@ -128,23 +123,15 @@ pub enum Merge {
 macro_rules! command_ids {
     ($($name:ident)*) => {
         /// Names a command, for `match` and as an index: the position of its row in [`all`].
-        ///
-        /// It has the commands of version 0.5.0, and gains no variants. [`LaterId`] names the others.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
         #[repr(u16)]
         #[allow(missing_docs, reason = "each is documented by the summary of its row")]
         pub enum CommandId { $($name),* }
 
-        /// How many commands have a [`CommandId`] of their own.
-        const ID_COUNT: usize = [$(CommandId::$name),*].len();
+        /// How many commands there are.
+        pub const COMMAND_COUNT: usize = [$(CommandId::$name),*].len();
     };
 }
-
-/// How many commands there are, the later ones included.
-pub const COMMAND_COUNT: usize = ID_COUNT + later::ROWS.len();
-
-/// How many subcommands version 0.5.0 has. Do not raise it: a new subcommand names its feature instead.
-const RELEASED_SUBCOMMAND_COUNT: usize = 163;
 
 command_ids! {
     Get Set MGet MSet MSetNx SetNx SetEx PSetEx GetSet GetDel GetEx SetRange GetRange Substr Append StrLen
@@ -175,7 +162,7 @@ command_ids! {
     GeoAdd GeoPos GeoDist GeoHash GeoSearch GeoSearchStore GeoRadius GeoRadiusRo GeoRadiusByMember GeoRadiusByMemberRo
     HExpire HPExpire HExpireAt HPExpireAt HTtl HPTtl HExpireTime HPExpireTime HPersist HGetEx HSetEx HGetDel
     DelEx DelIfEq MSetEx Digest
-    CoOpen CoPing CoClose CoPut CoGet CoWatch CoExec CoLock CoUnlock
+    CoOpen CoPing CoClose CoPut CoGet CoWatch CoExec CoLock CoUnlock CoWait CoPoll CoCancel
     JsonSet JsonGet JsonMSet JsonMGet JsonMerge JsonDel JsonForget JsonClear JsonToggle
     JsonNumIncrBy JsonNumMultBy JsonNumPowBy JsonStrAppend JsonStrLen JsonArrAppend JsonArrInsert JsonArrPop JsonArrTrim
     JsonArrIndex JsonArrLen JsonObjKeys JsonObjLen JsonType JsonResp
@@ -210,13 +197,8 @@ impl CommandId {
 /// One command.
 #[derive(Clone, Copy, Debug)]
 pub struct CommandSpec {
-    /// Names it in code. All [later commands](Self::is_later) have [`CommandId::Module`] here, so use [`Self::entry`] to tell any two
-    /// commands apart, and [`Self::group_id`] for the group.
+    /// Names it in code.
     pub id: CommandId,
-    /// Names a later command.
-    later_id: Option<LaterId>,
-    /// Its position in [`all`].
-    position: u16,
     /// Names it in requests, in upper case.
     pub name: &'static str,
     /// Arguments it takes.
@@ -243,12 +225,6 @@ pub struct CommandSpec {
     tips: &'static [Tip],
     /// Its subcommands; empty where the second argument is none.
     pub subcommands: &'static [SubcommandSpec],
-    /// What all nodes must have for any request of this command; see [`Self::feature_for`].
-    feature: Option<Feature>,
-    /// The options that need a feature of their own.
-    newer_options: &'static [NewerOption],
-    /// Whether the command, a subcommand or an option needs a feature. Most requests need no further check.
-    names_feature: bool,
 }
 
 /// Starts a row with the facts that every command has.
@@ -274,13 +250,8 @@ const fn command(
         access: &[],
         tips: &[],
         subcommands: &[],
-        later_id: None,
-        feature: None,
-        newer_options: &[],
-        // `complete` sets these three.
-        position: 0,
+        // `table` sets it.
         group_id: Group::Generic,
-        names_feature: false,
     }
 }
 
@@ -456,8 +427,6 @@ pub struct SubcommandSpec {
     pub tips: &'static [Tip],
     /// A hint for which [`Tip`] has no variant; see [`Self::tip_names`].
     response_policy: Option<&'static str>,
-    /// What all nodes must have for it. Every subcommand that came after version 0.5.0 names one.
-    feature: Option<Feature>,
 }
 
 /// Starts a row with the facts that every subcommand has.
@@ -473,7 +442,6 @@ const fn subcommand(name: &'static str, arity: Arity, place: Place, flags: &[Fla
         summary: "",
         tips: &[],
         response_policy: None,
-        feature: None,
     }
 }
 
@@ -501,7 +469,7 @@ impl SubcommandSpec {
     }
 }
 
-/// All commands: first in the order of [`CommandId`], then the [later ones](CommandSpec::is_later).
+/// All commands, in the order of [`CommandId`].
 pub fn all() -> &'static [CommandSpec] {
     &TABLE
 }
@@ -540,39 +508,18 @@ const fn table() -> [CommandSpec; COMMAND_COUNT] {
     let mut table = [strings::ROWS[0]; COMMAND_COUNT];
     let mut file = 0;
     let mut count = 0;
-    let mut ungated_subcommands = 0;
     while file < files.len() {
         let (group, rows) = files[file];
         let mut row = 0;
         while row < rows.len() {
             assert!(rows[row].id as usize == count, "rows are in the order of CommandId");
             let spec = if rows[row].group.is_empty() { rows[row].group(group) } else { rows[row] };
-            table[count] = complete(spec, count);
-            ungated_subcommands += spec.subcommands_without_feature();
+            table[count] = CommandSpec { group_id: Group::named(spec.group), ..spec };
             row += 1;
             count += 1;
         }
         file += 1;
     }
-    assert!(count == ID_COUNT, "every CommandId has a row");
-    assert!(ID_COUNT == CommandId::XCfgSet as usize + 1, "a new command goes into later.rs");
-    assert!(
-        ungated_subcommands == RELEASED_SUBCOMMAND_COUNT,
-        "a new subcommand names its feature with `.needs(Feature::...)`"
-    );
-    while count < COMMAND_COUNT {
-        table[count] = complete(later::ROWS[count - ID_COUNT].to_spec(), count);
-        count += 1;
-    }
+    assert!(count == COMMAND_COUNT, "every CommandId has a row");
     table
-}
-
-/// Fills in the fields of a row that follow from its other fields and from its position.
-const fn complete(mut spec: CommandSpec, position: usize) -> CommandSpec {
-    spec.position = position as u16;
-    spec.group_id = Group::named(spec.group);
-    spec.names_feature = spec.feature.is_some()
-        || !spec.newer_options.is_empty()
-        || spec.subcommands_without_feature() < spec.subcommands.len();
-    spec
 }

@@ -6,7 +6,6 @@ use super::Tip::{
 };
 use super::flags::{ALWAYS, NOSCRIPT_ALWAYS};
 use super::{CommandId, CommandSpec, Flags, Keys, Place, SubcommandSpec, Tip, command, subcommand};
-use crate::feature::Feature;
 
 const FAST: &[Flags] = &[Flags::FAST];
 const STALE: &[Flags] = &[Flags::STALE];
@@ -289,7 +288,6 @@ const CAROUSEL: &[SubcommandSpec] = &[
         "Returns the sizes of the key prefixes of unsharded databases, and how they are used together.",
     ),
     subcommand("COMPRESSION", Exactly(2), Place::Control, ADMIN)
-        .needs(Feature::Compression)
         .docs("0.6.0", "Estimates the memory that compression would save on this node."),
     subcommand("LOCKS", AtLeast(2), Place::Control, ADMIN)
         .docs("0.5.0", "Returns a page of the cluster's locks, with their holders and waiters."),

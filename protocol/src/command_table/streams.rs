@@ -4,9 +4,7 @@ use super::Arity::{AtLeast, Exactly};
 use super::KeyAccess::{Change, Insert, Look, Read, Remove, Update};
 use super::Tip::NondeterministicOutput;
 use super::flags::{ALWAYS, FAST_GROWING, FAST_READ, FAST_WRITE, GROWING, READ, WRITE};
-use super::{CommandId, CommandSpec, Flags, Keys, NewerOption, Place, SubcommandSpec, command, subcommand};
-use crate::feature::Feature;
-use crate::resp::Argv;
+use super::{CommandId, CommandSpec, Flags, Keys, Place, SubcommandSpec, command, subcommand};
 
 const BLOCKING_READ: &[Flags] = &[Flags::READONLY, Flags::BLOCKING];
 const BLOCKING_WRITE: &[Flags] = &[Flags::WRITE, Flags::BLOCKING];
@@ -15,7 +13,6 @@ pub(super) const ROWS: &[CommandSpec] = &[
     command(CommandId::XAdd, "XADD", AtLeast(5), Keys::FIRST, Place::Key, FAST_GROWING)
         .access(&[Update])
         .tips(&[NondeterministicOutput])
-        .newer_options(&[NewerOption { feature: Feature::QueueCommands, is_in: names_producer }])
         .docs("5.0.0", "Appends an entry to a stream and optionally trims it."),
     command(CommandId::XLen, "XLEN", Exactly(2), Keys::FIRST, Place::Key, FAST_READ)
         .access(&[Look])
@@ -72,35 +69,14 @@ pub(super) const ROWS: &[CommandSpec] = &[
 pub(super) const LAST_ROWS: &[CommandSpec] = &[
     command(CommandId::XNack, "XNACK", AtLeast(7), Keys::FIRST, Place::Key, FAST_WRITE)
         .access(&[Update])
-        .needs(Feature::QueueCommands)
         .docs(
             "8.8.0",
             "Takes pending entries from their consumer, so that any other can claim them at once.",
         ),
     command(CommandId::XCfgSet, "XCFGSET", AtLeast(2), Keys::FIRST, Place::Key, FAST_WRITE)
         .access(&[Update])
-        .needs(Feature::QueueCommands)
         .docs("8.6.0", "Sets what a stream remembers of its idempotent producers."),
 ];
-
-/// Whether an `XADD` has the option `IDMP` or `IDMPAUTO`, which only goes with the id `*`.
-fn names_producer(argv: Argv<'_>) -> bool {
-    let is = |word: &[u8], name: &str| word.eq_ignore_ascii_case(name.as_bytes());
-    // The first digit is that of a threshold only behind one of these words. Otherwise it begins the id.
-    let takes_threshold =
-        |word: &[u8]| ["MAXLEN", "MINID", "LIMIT", "=", "~"].iter().any(|name| is(word, name));
-    let mut before: &[u8] = b"";
-    for word in argv.iter().skip(2) {
-        if word == b"*" || word.first().is_some_and(u8::is_ascii_digit) && !takes_threshold(before) {
-            return false;
-        }
-        if is(word, "IDMP") || is(word, "IDMPAUTO") {
-            return true;
-        }
-        before = word;
-    }
-    false
-}
 
 const XGROUP: &[SubcommandSpec] = &[
     subcommand("CREATE", AtLeast(5), Place::Key, GROWING)

@@ -4,7 +4,6 @@ use super::Arity::{AtLeast, Exactly};
 use super::KeyAccess::{Create, Insert, Look, Overwrite, Take, Update, Vary};
 use super::flags::{FAST_GROWING, FAST_READ, FAST_WRITE, GROWING, READ};
 use super::{CommandId, CommandSpec, Keys, Merge, Place, command};
-use crate::feature::Feature;
 
 pub(super) const ROWS: &[CommandSpec] = &[
     command(CommandId::Get, "GET", Exactly(2), Keys::FIRST, Place::Key, FAST_READ)
@@ -69,5 +68,4 @@ pub(super) const ROWS: &[CommandSpec] = &[
 /// Their ids are at the end of [`CommandId`].
 pub(super) const LAST_ROWS: &[CommandSpec] =
     &[command(CommandId::IncrEx, "INCREX", AtLeast(2), Keys::FIRST, Place::Key, FAST_GROWING)
-        .needs(Feature::QueueCommands)
         .docs("8.8.0", "Adds to a number within bounds, and can set its expiry. A missing key counts as 0.")];

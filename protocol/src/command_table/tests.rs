@@ -16,11 +16,7 @@ fn every_command_is_found_by_its_name_in_any_case() {
             assert_eq!(lookup(name.as_bytes()).map(CommandSpec::entry), Some(spec.entry()), "{name}");
         }
         assert_eq!((spec.entry().index(), spec.entry().spec().name), (i, spec.name));
-        if let Some(id) = spec.later_id {
-            assert_eq!(all().iter().filter(|other| other.is(id)).count(), 1, "two rows have the id {id:?}");
-        } else {
-            assert_eq!((spec.id.index(), spec.id.spec().name), (i, spec.name));
-        }
+        assert_eq!((spec.id.index(), spec.id.spec().name), (i, spec.name));
     }
 }
 

@@ -6,7 +6,6 @@ use std::pin::pin;
 use std::rc::Rc;
 
 use carousel_admin::control_request::{ControlRequest, parse_setting_edits};
-use carousel_cluster::config::Feature;
 use carousel_node::clients::pubsub::Kind;
 use carousel_node::clients::registry::IDS_PER_RANGE;
 use carousel_node::clients::session::Session;
@@ -52,12 +51,8 @@ pub(crate) fn patterns(handle: &ShardHandle) -> impl Iterator<Item = Vec<u8>> {
 
 /// Executes another node's command.
 pub(crate) fn serve(handle: &Rc<ShardHandle>, command: &OwnedCommand, version: Version) -> Vec<u8> {
-    use CommandId::{Client, Config, Function, PubSub, Publish, SPublish, Script};
+    use CommandId::{Client, Config, Function, PubSub, Script};
     match command.spec.id {
-        // Only nodes of peer protocol 8 or older send these.
-        Publish | SPublish => reply_of(version, |out| {
-            out.integer(handle.node.deliver(None, [message_of(command)].into_iter()) as i64)
-        }),
         Client | Config | Function | PubSub | Script => {
             execute_here(handle, command, &mut detached_session(handle))
         }
@@ -174,7 +169,7 @@ impl Router {
         let args: Vec<_> = args[..2].iter().chain(pairs).copied().collect();
         let map = self.handle.node.map();
         let mut outcome = Ok(());
-        if map.joined() && map.state.supports(Feature::Settings) {
+        if map.joined() {
             let words: Vec<_> = args[1..].iter().map(|arg| String::from_utf8_lossy(arg)).collect();
             let request = ControlRequest::Settings(parse_setting_edits(&words)?);
             let Some(Err(why)) = self.handle.ask_control(request).await else { return Ok(()) };

@@ -6,7 +6,6 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
-use carousel_cluster::config::Feature;
 use carousel_commands::keyspace::databases::DatabaseKeys;
 use carousel_node::metrics::databases_of;
 use carousel_relay::Target;
@@ -65,7 +64,7 @@ impl Router {
 
     async fn ask_key_counts(&self, target: Target, freshness: Freshness, timeout: Duration) {
         let view = &self.handle.node;
-        let Some(node) = target.node.filter(|_| view.map().state.supports(Feature::KeyCounts)) else {
+        let Some(node) = target.node else {
             return;
         };
         let call = pin!(self.call(target, Call::KeyCounts(freshness)));

@@ -29,7 +29,7 @@ impl Router {
         let handle = &self.handle;
         let id =
             receiver_of(argv).filter(|id| *id >= IDS_PER_RANGE && handle.node.clients.get(*id).is_none())?;
-        let routes = Some(self.routes()).filter(|routes| routes.is_one_server)?;
+        let routes = self.routes();
         let mut calls = FuturesUnordered::new();
         for &target in &routes.others {
             calls.push(

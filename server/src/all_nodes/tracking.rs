@@ -13,7 +13,6 @@ use carousel_runtime::current;
 use carousel_shard::distributed::Blob;
 use futures::future::{join_all, select};
 
-use crate::config::Feature;
 use crate::relay::Router;
 use crate::relay::message::{Call, Response};
 use crate::worker::ShardHandle;
@@ -26,16 +25,6 @@ const LOOK_PAUSE: Duration = Duration::from_millis(20);
 const REVIEW_PAUSE: Duration = Duration::from_millis(100);
 
 impl Router {
-    /// Why clients cannot turn tracking on.
-    pub(crate) fn tracking_refusal(&self) -> Option<String> {
-        let map = self.handle.node.map();
-        map.state
-            .require(Feature::ProxyTracking)
-            .err()
-            .filter(|_| map.joined())
-            .map(|error| format!("ERR {error}"))
-    }
-
     /// A client has turned tracking on. Returns when the node hears of the changes on other nodes.
     pub(crate) async fn follow_changes(self: &Rc<Self>) {
         let mut retries = self.retries();
@@ -90,20 +79,11 @@ impl Router {
     }
 
     async fn read_feed(&self, target: Target, cursor: Option<FeedCursor>) -> Option<Changes> {
-        let call =
-            if self.routes().is_one_server { Call::AuthoredChanges(cursor) } else { Call::Changes(cursor) };
-        match self.call(target, call).await.ok()? {
-            Response::AuthoredChanges { keys, cursor } => {
-                let keys = keys
-                    .map(|keys| keys.into_iter().map(|(slot, key, author)| (slot, key.0, author)).collect());
-                Some(Changes { keys, cursor })
-            }
-            Response::Changes { keys, cursor } => {
-                let keys = keys.map(|keys| keys.into_iter().map(|(slot, key)| (slot, key.0, 0)).collect());
-                Some(Changes { keys, cursor })
-            }
-            _ => None,
-        }
+        let response = self.call(target, Call::AuthoredChanges(cursor)).await.ok()?;
+        let Response::AuthoredChanges { keys, cursor } = response else { return None };
+        let keys =
+            keys.map(|keys| keys.into_iter().map(|(slot, key, author)| (slot, key.0, author)).collect());
+        Some(Changes { keys, cursor })
     }
 
     /// Reads one shard's feed until a call fails.
@@ -130,15 +110,8 @@ impl Router {
     }
 }
 
-/// Answers a `Changes` call.
-pub(crate) async fn serve(handle: &ShardHandle, cursor: Option<FeedCursor>) -> Response {
-    let Changes { keys, cursor } = next_changes(handle, cursor).await;
-    let keys = keys.map(|keys| keys.into_iter().map(|(slot, key, _)| (slot, Blob(key))).collect());
-    Response::Changes { keys, cursor }
-}
-
 /// Answers an `AuthoredChanges` call.
-pub(crate) async fn serve_authored(handle: &ShardHandle, cursor: Option<FeedCursor>) -> Response {
+pub(crate) async fn serve(handle: &ShardHandle, cursor: Option<FeedCursor>) -> Response {
     let Changes { keys, cursor } = next_changes(handle, cursor).await;
     let keys =
         keys.map(|keys| keys.into_iter().map(|(slot, key, author)| (slot, Blob(key), author)).collect());

@@ -7,7 +7,7 @@ use std::task::Poll;
 
 use carousel_acl::{Account, Context};
 use carousel_node::clients::Unblock;
-use carousel_protocol::command_table::LaterId;
+use carousel_protocol::command_table::CommandId;
 use carousel_shard::blocking::Claim;
 use carousel_shard::command::OwnedCommand;
 use futures::FutureExt as _;
@@ -126,7 +126,7 @@ impl Connection {
                     Err(self.denial(account, command))
                 }
                 // The client's next request may add a wait, or cancel one.
-                _ if command.spec.is(LaterId::CoPoll) && input.early_bytes() > 0 && claim.take() => {
+                _ if command.spec.id == CommandId::CoPoll && input.early_bytes() > 0 && claim.take() => {
                     Err(Unserved::TimedOut)
                 }
                 _ => return Poll::Pending,

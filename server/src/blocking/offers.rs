@@ -23,9 +23,9 @@ use futures::{FutureExt as _, StreamExt as _};
 use super::shard::Wakeup;
 use super::wait::sleep_until;
 use crate::execute::attempt::admit_relayed;
+use crate::relay::Router;
 use crate::relay::link::Link;
 use crate::relay::message::Call;
-use crate::relay::{Router, legacy};
 use crate::worker::{ShardGuard, ShardHandle, either};
 
 /// A command with other arguments, and the database and options of `command`.
@@ -72,7 +72,6 @@ impl Router {
         let division = modes.division_of(database.get());
         // A standby pauses without freezing its shards.
         modes.change.as_ref().is_none_or(|change| !change.is_followed)
-            && !modes.closed.contains(&database.get())
             && division.is_some_and(|it| stays_in(it.route(database)) && stays_in(it.other_route(database)))
     }
 
@@ -128,7 +127,6 @@ struct Place {
 enum OfferSource {
     Here,
     Link(Rc<Link>),
-    OldCall { _call: legacy::OfferCall },
 }
 
 impl<'a> Places<'a> {
@@ -149,8 +147,7 @@ impl<'a> Places<'a> {
     /// Returns whether the next attempt on the only slot can queue the client by itself.
     pub(super) fn expect_offer(&mut self, slot: SlotId) -> bool {
         let routes = self.router.routes();
-        let target =
-            routes.target(slot).ok().filter(|target| target.node.is_some() && routes.has_offers_on_links);
+        let target = routes.target(slot).ok().filter(|target| target.node.is_some());
         self.forget_wakeups();
         if let Some(target) = target {
             self.take_place(slot, target, None);
@@ -253,9 +250,6 @@ impl<'a> Places<'a> {
                 router.handle.post(target.shard, move |handle| waiters.admit(handle, waiter, command));
                 OfferSource::Here
             }
-            (Some(_), Some(command)) if !router.routes().has_offers_on_links => OfferSource::OldCall {
-                _call: legacy::call_for_offer(router, slot, (waiter, command), wakeup),
-            },
             (link, command) => {
                 let link = link.expect("only another node queues a client after its attempt");
                 link.await_offer(waiter, wakeup, command);
@@ -276,9 +270,7 @@ impl Place {
     fn leave(self, router: &Router, may_be_queued: bool) {
         match self.source {
             OfferSource::Link(link) => link.withdraw(self.waiter, may_be_queued),
-            OfferSource::Here | OfferSource::OldCall { .. } => {
-                drop(router.call(self.target, Call::Withdraw(self.waiter)))
-            }
+            OfferSource::Here => drop(router.call(self.target, Call::Withdraw(self.waiter))),
         }
     }
 }

@@ -5,7 +5,6 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use carousel_admin::{replicas_acknowledging, replicas_wanted};
-use carousel_cluster::config::Feature;
 use carousel_commands::batch_keys;
 use carousel_protocol::command_table::{CommandId, CommandSpec};
 use carousel_protocol::resp::Argv;
@@ -81,16 +80,6 @@ impl Connection {
         self.written.note_relayed(&self.handle.node, slot, self.session.write_quorum);
     }
 
-    /// Refuses a relayed write if older nodes would ignore the connection's W. It may have chosen that before it began to relay.
-    #[cold]
-    pub(crate) fn admit_write_quorum(&mut self, spec: &CommandSpec) -> Result<(), Refusal> {
-        if !may_write(spec) && spec.id != CommandId::Exec {
-            return Ok(());
-        }
-        let supported = self.handle.node.map().state.require(Feature::RelayedQuorum);
-        supported.map_err(|error| self.rejection(spec, &format!("ERR {error}")))
-    }
-
     /// Executes a command that reaches its primaries without the relay. If it writes, its reply waits for the connection's W.
     pub(crate) async fn with_write_quorum(
         &self,
@@ -114,13 +103,6 @@ impl Connection {
     /// What a `WAIT` or `WAITAOF` waits for. `None` if it is answered at once.
     pub(super) fn replicas_to_wait_for(&self, spec: &CommandSpec, argv: Argv<'_>) -> Option<ReplicasWanted> {
         match replicas_wanted(spec, argv, &self.handle.node)? {
-            // Older nodes cannot be asked. `WAIT` then reports what the commit has shown, and `WAITAOF` nothing.
-            _ if self.session.relays()
-                && self.router.routes().has_old_peers
-                && spec.id == CommandId::Wait =>
-            {
-                None
-            }
             wanted if self.handle.is_in_cluster() => Some(wanted),
             (local, _, timeout_ms) if spec.id == CommandId::WaitAof => Some((local, 0, timeout_ms)),
             wanted => Some(wanted).filter(|(_, replicas, _)| *replicas > 0),

@@ -118,9 +118,6 @@ impl Connection {
         if let Plan::Reject(rejection) = plan {
             return self.reject(rejection, spec, argv);
         }
-        if let Some(feature) = spec.feature_for(argv) {
-            self.handle.enter_own().core.config.require(feature)?;
-        }
         if self.session.is_resp2_subscriber()
             && let Some(text) = carousel_admin::pubsub::refusal(spec, argv)
         {
@@ -160,10 +157,6 @@ impl Connection {
         }
         if self.lacks_map {
             self.await_map(now, plan, spec)?;
-        }
-        let reaches_any_node = self.view.relays || matches!(plan, Plan::InCluster(_));
-        if self.session.write_quorum.is_some() && reaches_any_node {
-            self.admit_write_quorum(spec)?;
         }
         if spec.id == CommandId::Debug
             && spec.place_for(argv) == Place::Slot

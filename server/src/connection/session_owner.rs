@@ -1,6 +1,5 @@
 //! Adds the client's address to a `CO.OPEN`. The command's handler never sees a connection, and may run on another node.
 
-use carousel_cluster::config::Feature;
 use carousel_protocol::command_table::CommandSpec;
 use carousel_protocol::resp::Argv;
 use carousel_shard::command::OwnedCommand;
@@ -11,13 +10,12 @@ use super::serve::Connection;
 const REQUIRED_ARGUMENTS: usize = 3;
 
 impl Connection {
-    /// The request with an `ADDR` option. `None` if it has one, is incomplete, or may reach a node that does not know the option.
+    /// The request with an `ADDR` option. `None` if it has one, or is incomplete.
     #[cold]
     pub(super) fn with_address(&self, spec: &'static CommandSpec, argv: Argv<'_>) -> Option<OwnedCommand> {
         if argv.len() < REQUIRED_ARGUMENTS || names_address(argv) {
             return None;
         }
-        self.handle.enter_own().core.config.require(Feature::SessionOwners).ok()?;
         let address = self.session.client.addr.to_string();
         let mut args = Vec::from_iter(argv.iter());
         args.splice(REQUIRED_ARGUMENTS..REQUIRED_ARGUMENTS, [b"ADDR", address.as_bytes()]);

@@ -9,9 +9,9 @@ use carousel_shard::command::Scope;
 use carousel_shard::{Redirection, Refusal};
 
 use super::serve::Connection;
-use crate::config::ClusterState;
 use crate::plan::OneShard;
 use crate::plan::{Plan, Target};
+use carousel_cluster::config::ClusterState;
 
 const NO_SLOT_CHANGES: &str = "ERR Slots belong to nodes, not to the shard endpoints that announce-shards lists. \
                                Use cluster-admin to create or change this cluster";

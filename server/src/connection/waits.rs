@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use carousel_acl::{Account, Context};
 use carousel_commands::{CommandError, Now, block_timeout_ms, parse_block_ms};
-use carousel_protocol::command_table::{CommandId, CommandSpec, LaterId};
+use carousel_protocol::command_table::{CommandId, CommandSpec};
 use carousel_protocol::resp::Argv;
 use carousel_protocol::resp::number::parse_i64;
 use carousel_shard::command::OwnedCommand;
@@ -42,9 +42,9 @@ pub(crate) enum PollTime {
 impl Connection {
     /// Executes one of the three commands.
     pub(super) fn run_wait_command(&mut self, now: Now, spec: &'static CommandSpec, argv: Argv<'_>) -> Flow {
-        if spec.is(LaterId::CoWait) {
+        if spec.id == CommandId::CoWait {
             self.start_wait(now, argv)
-        } else if spec.is(LaterId::CoCancel) {
+        } else if spec.id == CommandId::CoCancel {
             self.cancel_waits(argv)
         } else {
             match poll_time(now, argv) {
@@ -71,9 +71,6 @@ impl Connection {
             self.await_map(now, Plan::BlockingInCluster, command.spec)?;
         }
         let write_quorum = self.session.write_quorum.filter(|_| may_write(command.spec));
-        if write_quorum.is_some() {
-            self.admit_write_quorum(command.spec)?;
-        }
         let call = Call { command, version: self.session.version, write_quorum };
         match self.checked_waits().start(id, call) {
             Ok(()) => self.reply(|out| out.ok()),

@@ -47,7 +47,7 @@ pub(crate) fn admit(handle: &ShardHandle, now: Now, needs: Needs) -> Result<(), 
         |mildest| node.pause.kind(now.unix_ms).is_some_and(|kind| kind == mildest || kind == PauseKind::All);
     if handle.is_node_loading() && !needs.flags.contains(Flags::LOADING) {
         let text = if needs.is_relayed { "LOADING The slot's primary is loading its data" } else { LOADING };
-        return Err(unavailable(text));
+        return Err(unavailable(node.loading.obstacle().as_deref().unwrap_or(text)));
     }
     if node.scripts.running.is_busy() && !needs.flags.contains(Flags::ALLOW_BUSY) {
         return Err(unavailable(node.scripts.running.busy_error()));

@@ -1,6 +1,5 @@
 //! Which requests use an unsharded database and another one. They need a transaction across nodes.
 
-use carousel_cluster::config::Feature;
 use carousel_commands::data::exec::named_destination;
 use carousel_shard::command::CommandRef;
 
@@ -10,13 +9,7 @@ use crate::worker::ShardHandle;
 pub(crate) const TOO_LATE_FOR_DATABASE: &str = "ERR This script has written or published, and cannot use other databases now. \
     Spell out SELECT, MOVE or COPY in its redis.call, and use no command on all keys";
 
-/// # Errors
-/// The text of the error reply, while older nodes cannot take part.
-pub(crate) fn admit_several(handle: &ShardHandle) -> Result<(), String> {
-    handle.node.map().state.require(Feature::SeveralDatabases).map_err(|error| format!("ERR {error}"))
-}
-
-/// Whether a command moves or copies a key into or out of an unsharded database, and may.
+/// Whether a command moves or copies a key into or out of an unsharded database.
 #[inline]
 pub(crate) fn crosses_databases(
     handle: &ShardHandle,
@@ -24,6 +17,6 @@ pub(crate) fn crosses_databases(
 ) -> bool {
     named_destination(spec, argv).is_some_and(|(to, _)| {
         let to = handle.node.map().state.databases.route(to);
-        to != from && !(to.is_sharded() && from.is_sharded()) && admit_several(handle).is_ok()
+        to != from && !(to.is_sharded() && from.is_sharded())
     })
 }

@@ -94,8 +94,8 @@ fn save_later(command: &OwnedCommand, handle: &ShardHandle, reply: &mut ReplyWri
     }
 }
 
-/// `CONFIG SET` within a transaction, of a setting whose change takes time. Earlier versions accept `list-compress-depth` there, so
-/// that is changed after the transaction.
+/// `CONFIG SET` within a transaction, of a setting whose change takes time. `list-compress-depth` is accepted there, and
+/// is changed after the transaction.
 fn configure_later(change: SettingsChange, handle: &ShardHandle, reply: &mut ReplyWriter<'_>) {
     if let Some(name) =
         [COMPRESS_VALUES, LOCAL_READS].into_iter().find(|name| change.value_of(name).is_some())

@@ -2,7 +2,6 @@
 //! before the transaction lets go of it. So the queue has the order of the commits. With local reads, a script's messages in any other
 //! database take the same way, so that they can wait for the commit.
 
-use carousel_cluster::config::Feature;
 use carousel_cluster::planted::{Bug, is_planted};
 use carousel_node::clients::pubsub::{Forward, Message, PublicationId};
 use carousel_protocol::SlotId;
@@ -58,7 +57,6 @@ impl Context {
             self.handle.settings().has_local_reads || self.handle.do_messages_await_commits();
         let is_ordered = (command.database.lasting_home().is_some() || may_await_commit)
             && self.handle.has_other_members()
-            && map.state.supports(Feature::OneServer)
             && self.messages.bytes < COLLECTED_BYTES_MAX;
         if let Keyspace::Copied(copies) = &mut self.keyspace {
             copies.publish(command);

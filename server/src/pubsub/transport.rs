@@ -17,7 +17,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use carousel_cluster::config::Feature;
 use carousel_node::clients::pubsub::{Outbox, Part, Sending};
 use carousel_protocol::resp::Version;
 use carousel_protocol::{NodeId, ShardId};
@@ -32,7 +31,7 @@ use super::collected::message_of;
 use crate::execute::observe::Observer;
 use crate::execute::reply_of;
 use crate::relay::message::{Call, Response};
-use crate::relay::{ANSWER_TIMEOUT, Router, legacy};
+use crate::relay::{ANSWER_TIMEOUT, Router};
 use crate::worker::{Since, either};
 
 /// The chunks that may be on their way to a node.
@@ -118,9 +117,6 @@ impl Router {
             Publisher::Transaction(sending) => (sending, &routes.unreachable[..]),
         };
         let count = node.deliver(sending.id, messages.clone());
-        if !routes.has_messages_on_links {
-            return legacy::send_messages(self, (sending.id, commands), count, done);
-        }
         let left_out = routes.unreachable.len() - unreachable.len();
         if left_out > 0 {
             node.pubsub.dropped.fetch_add((left_out * commands.len()) as u64, Ordering::Relaxed);
@@ -174,10 +170,8 @@ impl Router {
             let target = Target { node: Some(node), shard: ShardId(handle.id.0 % shards) };
             let chunk = part.chunk.clone();
             let call = match part.note_attempt(handle.recent_ns(), map.version()) {
-                Some(first_sent) if map.state.supports(Feature::RepeatedMessages) => {
-                    Call::RepeatedMessages(thread, chunk, first_sent)
-                }
-                _ => Call::Messages(thread, chunk),
+                Some(first_sent) => Call::RepeatedMessages(thread, chunk, first_sent),
+                None => Call::Messages(thread, chunk),
             };
             let response = Box::pin(maybe_done(self.call(target, call)));
             (part, response)

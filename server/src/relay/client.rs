@@ -88,7 +88,7 @@ impl Connection {
 
     /// Whether the primaries of unsharded databases send the messages of their requests.
     pub(crate) fn primaries_publish(&self) -> bool {
-        self.handle.has_other_members() && self.router.routes().is_one_server
+        self.handle.has_other_members()
     }
 
     /// A `PUBLISH` behind a request that publishes at the primary goes the same way. Otherwise each would wait for the other's reply.
@@ -180,8 +180,7 @@ impl Connection {
     /// See [`ClientMarks::author`].
     #[inline]
     fn author(&self) -> Option<u64> {
-        let author = self.session.tracking.as_ref().and_then(TrackingHandle::author);
-        author.filter(|_| self.router.routes().is_one_server)
+        self.session.tracking.as_ref().and_then(TrackingHandle::author)
     }
 
     /// Adds a request to the relay, which sends it when the outbox next [drives](Relay::poll) it. Any `options` also get what the
@@ -325,9 +324,6 @@ impl Connection {
             }
             Plan::Relayed(Relayed::Publish) => return router.publish(command, None).await,
             Plan::Relayed(Relayed::Refused(text)) => return error_reply(text),
-            Plan::Relayed(Relayed::Track) if let Some(text) = router.tracking_refusal() => {
-                return error_reply(&text);
-            }
             Plan::Relayed(Relayed::Subscribe) if !router.is_listening() => router.listen().await,
             Plan::Report => {
                 if command.spec.id == CommandId::Info && counts_cluster_keys(command.argv(), &self.session) {

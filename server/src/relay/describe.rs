@@ -9,7 +9,7 @@ use carousel_relay::{Description, Reach, Traits};
 use carousel_shard::command::CommandRef;
 
 use super::Router;
-use crate::execute::databases::{admit_several, crosses_databases};
+use crate::execute::databases::crosses_databases;
 use crate::execute::script::{Program, needs_guard};
 use crate::plan::{is_script, reads_unnamed_keys};
 
@@ -56,7 +56,7 @@ pub(crate) fn describe<'a>(
         // transaction has written.
         let may_select_too_late =
             mentions.late_database && !program.is_read_only || mentions.database && traits.writes;
-        names_all_keys &= !(may_select_too_late && home.is_some() && admit_several(handle).is_ok());
+        names_all_keys &= !(may_select_too_late && home.is_some());
         traits.needs_sources |= matches!(spec.id, CommandId::EvalSha | CommandId::EvalShaRo);
         traits.may_widen |= mentions.other_keys && database.home().is_none();
         if home.is_none()

@@ -417,7 +417,7 @@ impl Relay {
         let sources = if needs_sources { sources_of(handle, &batch.requests) } else { BTreeMap::new() };
         let relayed = RelayedBatch { batch, sources, wanted: wanted(handle) };
         match self.router.link_to(target) {
-            Some(link) if !self.router.routes().has_old_peers => {
+            Some(link) => {
                 link.send_batch(relayed, &self.inbox, SentCall::new(handle, call));
             }
             _ => self.call(call, target, Call::Batch(relayed)),

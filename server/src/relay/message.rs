@@ -7,7 +7,7 @@ use carousel_commands::keyspace::databases::DatabaseKeys;
 use carousel_node::clients::pubsub::{Chunk, MapVersion};
 use carousel_node::clients::{FeedCursor, Invalidations};
 use carousel_protocol::resp::Version;
-use carousel_protocol::{NodeId, ShardId, SlotId};
+use carousel_protocol::{NodeId, Retired, ShardId, SlotId};
 use carousel_relay::report::{Report, Wanted};
 use carousel_search::{Part, Task};
 use carousel_shard::command::OwnedCommand;
@@ -16,15 +16,12 @@ use carousel_shard::receipts::{Inquiry, Settled, Ticket};
 use carousel_shard::slot_list::Found;
 use serde::{Deserialize, Serialize};
 
-/// What a router asks of a shard. [`super::legacy`] explains the variants that begin with `Old`.
+/// What a router asks of a shard.  
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Call {
-    OldPipeline(Blob),
-    OldSteps {
-        steps: Vec<Step>,
-        wait_ns: u64,
-    },
-    OldRun(Box<super::legacy::Run>),
+    Retired0(Retired),
+    Retired1(Retired),
+    Retired2(Retired),
     /// Executes a `CO.LOCK` or `CO.WATCH`, which blocks for at most `timeout_ms`. The response is `One`, with its reply.
     Await {
         command: Command,
@@ -47,12 +44,8 @@ pub(crate) enum Call {
     Ticketed(Ticket, Box<Call>),
     /// Asks what has become of requests with tickets. The response is `Settled`.
     Settle(Vec<Inquiry>),
-    OldPop {
-        command: Command,
-        timeout_ms: Option<u64>,
-    },
-    /// Waits a while for keys to change after this cursor. The response is `Changes`.
-    Changes(Option<FeedCursor>),
+    Retired11(Retired),
+    Retired12(Retired),
     /// A task on a search index. The response is `Searched`.
     Search(Box<Search>),
     /// Requests on one slot each. The response is `Results`.
@@ -62,10 +55,7 @@ pub(crate) enum Call {
         steps: Vec<Step>,
         wait_ns: u64,
     },
-    OldAwaitOffer {
-        waiter: u64,
-        command: OwnedCommand,
-    },
+    Retired16(Retired),
     /// That waiter leaves its queues. The response is `One`, unless the call has no number.
     Withdraw(u64),
     /// Waits until so many copies have what these slots have now. The response is `Copies`.
@@ -78,11 +68,11 @@ pub(crate) enum Call {
     KeyCounts(crate::all_nodes::key_counts::Freshness),
     /// As `Settle`, but a slot's receipts count only once so many copies have them.
     SettleOnCopies(Vec<Inquiry>, u8),
-    /// As `Changes`. The response is `AuthoredChanges`.
+    /// Waits a while for keys to change after this cursor. The response is `AuthoredChanges`.
     AuthoredChanges(Option<FeedCursor>),
     /// Invalidations for the client with this id. The response is `IsConnected`.
     Invalidate(u64, Invalidations),
-    OldPublish(Vec<super::legacy::Messages>),
+    Retired23(Retired),
     /// A part of a command under `server-scope cluster`. The response is `Scope`.
     Scope(Box<crate::all_nodes::scope::Question>),
     /// As `Steps`, for a client with `NOLOOP`: see [`carousel_relay::ClientMarks::author`].
@@ -119,13 +109,7 @@ impl Call {
     pub(super) fn awaits(&self) -> bool {
         match self {
             Self::Ticketed(_, call) => call.awaits(),
-            call => matches!(
-                call,
-                Self::Await { .. }
-                    | Self::OldAwaitOffer { .. }
-                    | Self::OldPop { .. }
-                    | Self::AwaitCopies { .. }
-            ),
+            call => matches!(call, Self::Await { .. } | Self::AwaitCopies { .. }),
         }
     }
 }
@@ -167,8 +151,8 @@ pub(crate) struct Search {
 /// See [`Call`].
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Response {
-    OldPipeline(Blob),
-    OldSteps(Vec<Delivery>),
+    Retired0(Retired),
+    Retired1(Retired),
     One(Delivery),
     /// The result for the slots that are served, the other slots, and why. Without a reason, they may have executed it.
     Listed {
@@ -178,11 +162,7 @@ pub(crate) enum Response {
     },
     /// In the order of the inquiries. `None` for a slot that is not served there.
     Settled(Vec<Option<Settled>>),
-    /// See [`carousel_node::clients::Changes`].
-    Changes {
-        keys: Option<Vec<(SlotId, Blob)>>,
-        cursor: FeedCursor,
-    },
+    Retired5(Retired),
     /// The part for the slots that are served, which those are, and why others are not.
     Searched {
         result: Result<(Box<Part>, SlotMask), carousel_search::Error>,
@@ -195,7 +175,7 @@ pub(crate) enum Response {
     Copies(Option<usize>),
     /// `None` from a node that has not loaded its keys, or does not know its slots yet.
     KeyCounts(Option<Vec<DatabaseKeys>>),
-    /// As `Changes`, with the author of each.
+    /// See [`carousel_node::clients::Changes`].
     AuthoredChanges {
         keys: Option<Vec<(SlotId, Blob, u64)>>,
         cursor: FeedCursor,

@@ -11,19 +11,17 @@
 //! | `driver` | drives a client's [`carousel_relay::Sender`] |
 //! | `receive`, `execution` | execute its batches at their shards |
 //! | `replicas` | `WAIT`, `WAITAOF` and a connection's own W |
-//! | `relocation` | moves the keys of a database that changes its mode |
+//! | `mode_change` | moves the keys of a database that changes its mode |
 //! | `link`, `message`, `serve` | how a call travels, and its execution |
-//! | `legacy` | the calls of peer protocols 4 to 8 |
 
 mod client;
 mod describe;
 pub(crate) mod driver;
 mod execution;
-pub(crate) mod legacy;
 pub(crate) mod link;
 pub(crate) mod message;
+mod mode_change;
 mod receive;
-mod relocation;
 pub(crate) mod replicas;
 pub(crate) mod serve;
 
@@ -204,12 +202,8 @@ impl Router {
         call: Call,
     ) -> impl Future<Output = Result<Response, Lost>> + use<> {
         let handle = &self.handle;
-        match self.link_to(target) {
-            Some(link) if self.routes().has_old_peers => {
-                return Either::Right(legacy::call(handle.clone(), link, call));
-            }
-            Some(link) => return Either::Left(link.call(&call)),
-            None => {}
+        if let Some(link) = self.link_to(target) {
+            return Either::Left(link.call(&call));
         }
         let (is_wanted, cancelled) = oneshot::channel();
         let origin = Origin { sender: None, is_fenced: DirtyFlag::default(), cancelled };

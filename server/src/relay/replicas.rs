@@ -86,7 +86,7 @@ impl Router {
         let slots = written.to_mask();
         let mut least = 0;
         report(least);
-        while !self.routes().has_old_peers {
+        loop {
             // One more copy at a time, so that a copy that is down does not hide the others.
             match self.count_copies(&slots, copies, wanted.min(least + 1)).await {
                 _ if written.may_be_lost(&self.handle.node) => return report(0),

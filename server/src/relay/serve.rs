@@ -60,10 +60,7 @@ pub(crate) async fn execute(handle: Rc<ShardHandle>, call: Call, mut origin: Ori
             let is_over = || origin.cancelled.try_recv().is_err() || origin.is_fenced.is_set();
             Response::Copies(Box::pin(await_own_copies(&handle, &slots, copies, wanted, is_over)).await)
         }
-        Call::Changes(cursor) => Box::pin(crate::all_nodes::tracking::serve(&handle, cursor)).await,
-        Call::AuthoredChanges(cursor) => {
-            Box::pin(crate::all_nodes::tracking::serve_authored(&handle, cursor)).await
-        }
+        Call::AuthoredChanges(cursor) => Box::pin(crate::all_nodes::tracking::serve(&handle, cursor)).await,
         Call::Invalidate(id, invalidations) => crate::all_nodes::redirect::serve(&handle, id, &invalidations),
         Call::Settle(inquiries) => Response::Settled(Box::pin(settle(&handle, &inquiries, None)).await),
         Call::SettleOnCopies(inquiries, copies) => {
@@ -87,7 +84,14 @@ pub(crate) async fn execute(handle: Rc<ShardHandle>, call: Call, mut origin: Ori
         Call::Patterns => Response::One(Ok(Answer::Replies(
             crate::all_nodes::commands::patterns(&handle).map(Blob).collect(),
         ))),
-        call => Box::pin(super::legacy::serve(&handle, call, stamp(), origin)).await,
+        // A link serves these itself, or no node sends them so.
+        Call::Await { .. }
+        | Call::Ticketed(..)
+        | Call::Batch(_)
+        | Call::Cancel
+        | Call::Queue(..)
+        | Call::Messages(..)
+        | Call::RepeatedMessages(..) => Response::One(Ok(Answer::Done)),
     }
 }
 

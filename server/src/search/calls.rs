@@ -88,7 +88,7 @@ impl Router {
             Box::pin(self.delete_documents(command, &definition)).await?;
         }
         self.change_indexes(change).await?;
-        if id == CommandId::FtCreate && !self.routes().has_old_peers {
+        if id == CommandId::FtCreate {
             // Each shard begins the index before the reply, so that later writes are no part of its first scan. The index exists in
             // any case: a shard that does not hear this begins at its next tick, and skips nothing.
             let timeout_ms =

@@ -3,7 +3,6 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use carousel_admin::control_request::ControlRequest;
-use carousel_cluster::config::Feature;
 use carousel_commands::glob::{Case, glob_match};
 use carousel_protocol::command_table::CommandId;
 use carousel_protocol::resp::{ReplyWriter, Version};
@@ -20,20 +19,9 @@ const BUILT_IN: u8 = 2;
 const WARNING_PAUSE_NS: u64 = 60_000_000_000;
 
 impl Reader<'_> {
-    /// Refuses a command that some member may be unable to read.
-    pub(super) fn require_search_options(&self) -> Result<(), Error> {
-        self.handle
-            .node
-            .map()
-            .state
-            .require(Feature::SearchOptions)
-            .map_err(|error| Error::Refused(format!("ERR {error}")))
-    }
-
-    /// Older nodes skip the setting in their files. So it waits for the end of an upgrade, and all nodes answer alike.
     fn default_dialect(&self) -> u8 {
         let dialect = self.handle.node.settings().search_default_dialect;
-        if dialect == 0 || self.require_search_options().is_err() { BUILT_IN } else { dialect }
+        if dialect == 0 { BUILT_IN } else { dialect }
     }
 
     /// The query with this node's default dialect, so that all shards read it alike. `None` if it needs no change.
@@ -89,7 +77,6 @@ impl Reader<'_> {
                 let [digit @ b'1'..=b'4'] = value else {
                     return Err(Error::Refused("ERR DEFAULT_DIALECT must be from 1 to 4".into()));
                 };
-                self.require_search_options()?;
                 self.set_default_dialect(digit - b'0').await.map(|()| out.ok()).map_err(Error::Refused)
             }
             [verb, option, ..] if is(verb, b"GET") || is(verb, b"SET") => {

@@ -123,7 +123,6 @@ impl Host for SearchHost<'_> {
         let slots = match modes.division_of(database).map(|division| division.split) {
             Some(split) if split.has_strays_at_home() => SlotMask::from_iter([split.home]),
             Some(split) => split.piece().filter_map(SlotId::new).collect(),
-            None if modes.is_frozen(database) && modes.route(database).is_sharded() => SlotMask::all(),
             None if modes.route(database).rules().is_some() => SlotMask::default(),
             None => return None,
         };

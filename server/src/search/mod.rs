@@ -14,7 +14,6 @@ use std::sync::Arc;
 
 use carousel_acl::{Context, Denial};
 use carousel_cluster::SlotMask;
-use carousel_cluster::config::Feature;
 use carousel_protocol::command_table::{CommandSpec, Flags, Group};
 use carousel_protocol::resp::{ReplyWriter, Version};
 use carousel_protocol::{Database, SlotId};
@@ -66,10 +65,7 @@ fn home_of_index(index: &Definition, database: Database) -> Option<SlotId> {
 /// Whether a command is a query that a relayed transaction or script may run in this database.
 #[inline]
 pub(crate) fn may_query_in_transaction(handle: &ShardHandle, spec: &CommandSpec, database: Database) -> bool {
-    is_query(spec) && {
-        let state = &handle.node.map().state;
-        state.databases.route(database).lasting_home().is_some() && state.supports(Feature::OneServer)
-    }
+    is_query(spec) && handle.node.map().state.databases.route(database).lasting_home().is_some()
 }
 
 /// The reply to a query of a transaction. It must run on the thread of the slot's shard, and waits only while that writes an index.

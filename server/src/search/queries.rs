@@ -60,9 +60,6 @@ impl Reader<'_> {
         }
         let is_query = matches!(id, CommandId::FtSearch | CommandId::FtAggregate);
         let request = is_query.then(|| Request::parse(definition, id, &arguments[1..])).transpose()?;
-        if id == CommandId::FtTagVals || request.as_ref().is_some_and(|request| request.needs_protocol_6) {
-            self.require_search_options()?;
-        }
         let until_ns = deadline_ns(
             self.handle,
             request.as_ref().map_or(TIMEOUT_MS_DEFAULT, |request| request.timeout_ms),
@@ -121,11 +118,7 @@ impl Reader<'_> {
             true => Some(Statistics::of(&self.ask(asked, Task::Count).await?)),
             false => None,
         };
-        let task = if self.require_search_options().is_ok() {
-            Task::least_for(request, statistics)
-        } else {
-            Task::Find(statistics)
-        };
+        let task = Task::least_for(request, statistics);
         let table = Table::of(request, &task, self.ask(asked, task.clone()).await?, pace).await?;
         Ok((task, table))
     }
@@ -150,7 +143,6 @@ impl Reader<'_> {
         (command, arguments): (&OwnedCommand, &[&[u8]]),
         out: &mut ReplyWriter<'_>,
     ) -> Result<(), Error> {
-        self.require_search_options()?;
         let hybrid = Hybrid::parse(definition, &arguments[1..])?;
         let began_ns = self.handle.now().mono_ns;
         let until_ns = deadline_ns(self.handle, hybrid.result.timeout_ms);

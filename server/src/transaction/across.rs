@@ -5,7 +5,6 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
-use carousel_cluster::config::Feature;
 use carousel_commands::{
     BatchEnd, KeyPlace, Now, awaited_keys, batch_reply_in, is_stream_read, reply_nothing,
 };
@@ -31,7 +30,6 @@ use futures::stream::{FuturesUnordered, StreamExt as _};
 use super::copies::{Fetch, Tentative, compute, count_copies};
 use super::costs::{OnCopies, count_costs};
 use super::exec::aborted_because;
-use crate::execute::databases::admit_several;
 use crate::execute::observe::Observer;
 use crate::execute::script::Program;
 use crate::execute::{error_reply, reply_of};
@@ -231,9 +229,7 @@ impl Router {
         let is_unsharded = commands.iter().any(|one| one.database.home().is_some())
             || watched.iter().any(Check::is_unsharded);
         let Ended { mut outcome, aborts_exec, observed, slots, on_copies } =
-            if is_unsharded && let Err(text) = admit_several(handle) {
-                Outcome::Refused(text).into()
-            } else if watched.is_empty() && is_gone.is_none() && quorum_check.is_none() && !is_unsharded {
+            if watched.is_empty() && is_gone.is_none() && quorum_check.is_none() && !is_unsharded {
                 self.coordinate_merged(&client, commands.to_vec(), is_guarded).await
             } else {
                 self.coordinate(
@@ -365,10 +361,7 @@ impl Router {
         let routes = self.routes();
         let timeout_ns = self.handle.settings().commit_timeout_ns;
         let time = (handle.now(), timeout_ns.saturating_sub(waited_ns).max(timeout_ns / 4));
-        let mut transaction = transaction.carrying_pieces(handle.node.map().state.supports(Feature::Pacing));
-        if let Some(unsharded) = &routes.unsharded {
-            transaction = transaction.with_unsharded(unsharded.clone());
-        }
+        let transaction = transaction.with_unsharded(routes.unsharded.clone());
         let is_guarded = transaction.is_guarded();
         let mut task = match Coordinator::new(transaction, self.new_id(), time, |slot| routes.locate(slot)) {
             Ok(coordinator) => Task { coordinator, is_gone },

@@ -102,12 +102,9 @@ pub(crate) async fn compute(
     };
     // After a change of mode, the keys are not where they were looked for. A change waits only for the requests of its databases.
     let modes = &handle.node.map().state.databases;
-    // A relocation waits for reads, but a frozen piece may already be switched on other nodes.
-    let has_changed = |database: &Database| {
-        modes.route(*database) != *database
-            || (Some(*database) != first_database || modes.change.is_some())
-                && modes.is_frozen(database.get())
-    };
+    // A frozen piece may already be switched on other nodes.
+    let has_changed =
+        |database: &Database| modes.route(*database) != *database || modes.is_frozen(database.get());
     if let Some(database) = copies.workspace.databases().iter().copied().find(has_changed) {
         copies.workspace.refuse(&Refusal::ModeChange(database).into_text());
     }

@@ -12,7 +12,7 @@ use carousel_protocol::ShardId;
 use carousel_tls::Socket;
 
 use super::{Placement, ShardGuard, ShardHandle, WrittenSlots};
-use crate::Now;
+use carousel_commands::Now;
 
 /// A connection between two requests, on its way to the thread that will serve it.
 pub struct Arrival {

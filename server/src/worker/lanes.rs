@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
 use std::time::Duration;
 
-use carousel_lane::{Event, Framing, LANE_SHARDS, Lane, Link, Origin, Side, Traffic, first_of_lane};
+use carousel_lane::{Event, LANE_SHARDS, Lane, Link, Origin, Side, Traffic, first_of_lane};
 use carousel_node::ToShard;
 use carousel_peer::hello::{LinkKind, ShardLinkHello};
 use carousel_peer::listener::OnShardLink;
@@ -100,16 +100,9 @@ impl SharedLane {
     }
 
     /// As [`Lane::add`]. A socket that cannot be used is closed, and its dialler tries again.
-    fn add(
-        &self,
-        hello: ShardLinkHello,
-        (side, framing): (Side, Framing),
-        socket: Socket,
-        is_proven: bool,
-    ) -> Option<Link> {
-        notice_silence(&socket).ok()?;
-        let origin = Origin { hello, side, framing, is_proven, is_encrypted: socket.is_encrypted() };
-        self.connections.add(origin, socket).ok()?
+    fn add(&self, hello: ShardLinkHello, side: Side, socket: Socket, is_proven: bool) {
+        let origin = Origin { hello, side, is_proven, is_encrypted: socket.is_encrypted() };
+        let _ = notice_silence(&socket).and_then(|()| self.connections.add(origin, socket));
     }
 }
 
@@ -117,16 +110,13 @@ impl SharedLane {
 pub(crate) fn acceptor(cores: Cores, mailboxes: Vec<Sender<Message>>) -> OnShardLink {
     Arc::new(move |kind, hello, stream| {
         let Some(mailbox) = mailboxes.get(hello.to_shard.index()) else { return };
-        let framing = match kind {
-            LinkKind::Proxy => return mailbox.send(Message::Control(ToShard::ProxyLink { hello, stream })),
-            LinkKind::Replication => Framing::Single,
-            LinkKind::Lane => Framing::Shared,
-        };
-        // If both sides have a secret, the handshake has checked it.
-        let lane = cores.shared().lane_of(hello.to_shard);
-        let is_proven = hello.has_secret;
-        if let Some(link) = lane.add(hello, (Side::Listener, framing), stream, is_proven) {
-            mailbox.send(Message::Link(link));
+        match kind {
+            LinkKind::Proxy => mailbox.send(Message::Control(ToShard::ProxyLink { hello, stream })),
+            LinkKind::Lane => {
+                // If both sides have a secret, the handshake has checked it.
+                let is_proven = hello.has_secret;
+                cores.shared().lane_of(hello.to_shard).add(hello, Side::Listener, stream, is_proven);
+            }
         }
     })
 }
@@ -154,13 +144,6 @@ impl ShardHandle {
         let hello = hello_to(&self.enter_own(), node, shard)?;
         let dialer = self.dialer.get()?.clone();
         let lane = self.lane_of(self.id);
-        let connect = async move |lane: Arc<SharedLane>, hello: ShardLinkHello, kind, framing| {
-            let connection = dialer.for_link(kind, hello.clone()).await?;
-            lane.add(hello, (Side::Dialler, framing), connection.stream, connection.is_proven)
-        };
-        if self.enter_own().framing() == Framing::Single {
-            return connect(lane.clone(), hello, LinkKind::Replication, Framing::Single).await;
-        }
         let dial = {
             let mut dials = lane.dials.lock();
             let shared = Lane::shared_hello(&hello);
@@ -171,7 +154,11 @@ impl ShardHandle {
                 return Some(link);
             }
             let lane = lane.clone();
-            let new = async move { drop(connect(lane, shared, LinkKind::Lane, Framing::Shared).await) };
+            let new = async move {
+                if let Some(connection) = dialer.for_link(LinkKind::Lane, shared.clone()).await {
+                    lane.add(shared, Side::Dialler, connection.stream, connection.is_proven);
+                }
+            };
             let dial = running.unwrap_or_else(|| new.boxed().shared());
             dials.extend(dial.downgrade().map(|dial| (remote, dial)));
             dial

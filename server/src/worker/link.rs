@@ -7,8 +7,7 @@ use std::os::fd::AsFd as _;
 use std::rc::Rc;
 use std::time::Duration;
 
-use carousel_cluster::config::Feature;
-use carousel_lane::{Backlog, ConnectionId, Framing, Input, Link, LinkState, Origin, Side};
+use carousel_lane::{Backlog, ConnectionId, Input, Link, LinkState, Origin, Side};
 use carousel_node::limits::PEER_OUT_BYTES_MAX;
 use carousel_node::liveness::LONG_WRITE_BYTES;
 use carousel_peer::hello::ShardLinkHello;
@@ -21,7 +20,7 @@ use litemap::LiteMap;
 use super::peer::{Patience, Protection, REVIEW_PAUSE, is_forbidden, is_from_member, is_gone};
 use super::states::ShardState;
 use super::{ShardGuard, ShardHandle};
-use crate::Now;
+use carousel_commands::Now;
 
 /// First pause after a failed dial, and after a lost link.
 const REDIAL_FIRST: Duration = Duration::from_millis(20);
@@ -349,29 +348,18 @@ impl ShardGuard<'_> {
         self.handle.close_link(self.id, link);
     }
 
-    /// Closes those links of this thread's shard that are forbidden, stuck or outdated. Call it once per [`REVIEW_PAUSE`].
+    /// Closes those links of this thread's shard that are forbidden or stuck. Call it once per [`REVIEW_PAUSE`].
     pub(super) fn review_links(&mut self) {
         let Self { id, handle, .. } = *self;
-        // After an upgrade, the links move to shared connections one by one, so that writes keep their quorum.
-        let mut may_move_one = self.framing() == Framing::Shared;
         let allowed: Vec<_> = self.links.ends.values().map(|end| self.allows(&end.link)).collect();
         for ((_, end), is_allowed) in self.links.ends.iter_mut().zip(allowed) {
             let connection = end.link.connection();
-            let origin @ &Origin { side, framing, .. } = connection.origin();
+            let origin = connection.origin();
             end.patience.review(handle, origin.peer(), connection.as_fd());
-            if !is_allowed
-                || end.is_stuck()
-                || (side, framing) == (Side::Dialler, Framing::Single) && std::mem::take(&mut may_move_one)
-            {
+            if !is_allowed || end.is_stuck() {
                 handle.close_link(id, &end.link);
             }
         }
-    }
-
-    /// How new links are carried.
-    pub(super) fn framing(&self) -> Framing {
-        let has_lanes = self.core.cluster().is_some_and(|state| state.supports(Feature::Lanes));
-        if has_lanes { Framing::Shared } else { Framing::Single }
     }
 }
 

@@ -17,7 +17,7 @@ use carousel_store as store;
 use super::background::Backlog;
 use super::scheduler::{Demand, Job};
 use super::{ShardGuard, ShardHandle};
-use crate::Now;
+use carousel_commands::Now;
 
 /// While many keys are due, a step of expiry looks at only this many.
 const EXPIRY_SAMPLE_KEYS: usize = 64;

@@ -81,8 +81,8 @@ pub use self::tasks::Stopped;
 pub(crate) use self::tasks::{Frozen, either};
 pub(crate) use self::timeouts::{Parked, Since};
 pub(crate) use self::written_slots::WrittenSlots;
-use crate::Now;
 use crate::search::indexing;
+use carousel_commands::Now;
 
 /// A shard's thread, as its tasks share it. It has none of the shard's state: a task *enters* a shard to get a guard for that.
 pub struct ShardHandle {

@@ -13,7 +13,7 @@ use carousel_wal::Cut;
 use super::peer::REVIEW_PAUSE;
 use super::publishing::Publisher;
 use super::{ShardGuard, ShardHandle, ToRouter};
-use crate::Now;
+use carousel_commands::Now;
 
 /// A shorter log reserves no space for removals by itself, so that an idle node with many shards takes little disk.
 const IDLE_LOG_BYTES: u64 = 256 << 10;

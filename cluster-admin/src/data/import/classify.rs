@@ -187,8 +187,6 @@ fn write<'a>(spec: &CommandSpec, database: u64, args: &[&'a [u8]]) -> Option<Wri
         // The payload may be too long, or have expiring fields.
         Id::Restore | Id::RestoreAsking => How::Recopy,
         _ if spec.group_id() == Group::Json && !is_plain_json(spec, args) => How::Recopy,
-        // A new command or subcommand needs an arm above. Replaying it could give another result than at the source.
-        _ if is_later(spec, args) => return None,
         _ => How::Replay,
     };
     let is_timed = has(options, &["PXAT", "EXAT"]);
@@ -204,12 +202,6 @@ fn write<'a>(spec: &CommandSpec, database: u64, args: &[&'a [u8]]) -> Option<Wri
         _ => (is_timed.then_some(Expiry::Key), FieldUse::None),
     };
     Some(Write { keys, written, how, expiry, fields, is_removal: spec.id == Id::HDel })
-}
-
-/// Whether the command or its subcommand came after version 0.5.0.
-fn is_later(spec: &CommandSpec, args: &[&[u8]]) -> bool {
-    let subcommand = args.get(1).and_then(|name| spec.subcommand(name));
-    spec.is_later() || subcommand.is_some_and(|subcommand| subcommand.is_later())
 }
 
 /// Whether a JSON command has only a path of names and indices, which all implementations read alike.

@@ -30,7 +30,7 @@ fn used_percent(node: &Node) -> u64 {
     limit.map_or(0, |limit| 100 * node.number("used_memory_dataset").unwrap_or(0) / limit)
 }
 
-/// The fullest node that is filling up and could compress. A cache is meant to be full, and an older version has no such setting.
+/// The fullest node that is filling up and could compress. A cache is meant to be full.
 fn fullest(nodes: &[Node]) -> Option<&Node> {
     let keys = KeyCounts::of(nodes, None);
     let plain = nodes.iter().filter(|node| node.setting("compress-values") == "no" && !is_cache(node, keys));

@@ -30,7 +30,7 @@ use super::program::{Code, Program};
 use crate::execute::attempt::CANNOT_SAVE;
 use crate::execute::context::{Context, Keyspace, Restart};
 use crate::execute::coroutine::Suspender;
-use crate::execute::databases::{TOO_LATE_FOR_DATABASE, admit_several, crosses_databases};
+use crate::execute::databases::{TOO_LATE_FOR_DATABASE, crosses_databases};
 use crate::execute::session::execute_in_session;
 use crate::execute::{copy, error_reply, view};
 use crate::plan::OneShard;
@@ -192,10 +192,6 @@ impl Host<'_> {
     /// Plans one command, executes it and has it observed. An error is the text of its reply.
     fn execute(&mut self, argv: Argv<'_>, out: &mut Vec<u8>) -> Result<(), Cow<'static, str>> {
         let spec = lookup(argv.get(0)).ok_or(UNKNOWN)?;
-        // Before the command is observed: the script's report may go to an older node, which could not decode the name.
-        if let Some(feature) = spec.feature_for(argv) {
-            self.handle.node.map().state.require(feature).map_err(|error| format!("ERR {error}"))?;
-        }
         let caller = self.context.caller;
         let at = out.len();
         let began_ns = clock::now_ns();
@@ -281,15 +277,7 @@ impl Host<'_> {
         self.session.version = caller.version;
         execute_in_session(&command, self.session, handle, out, handle.now());
         if command.spec.id == CommandId::Select {
-            let selected = handle.node.map().state.databases.route(self.session.database);
-            if !selected.is_sharded()
-                && matches!(keyspace, Keyspace::Copied(_))
-                && let Err(text) = admit_several(handle)
-            {
-                out.truncate(at);
-                return Err(text.into());
-            }
-            caller.database = selected;
+            caller.database = handle.node.map().state.databases.route(self.session.database);
         }
         Ok(())
     }

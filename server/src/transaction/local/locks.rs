@@ -18,10 +18,10 @@ use carousel_wal::transactions::TransactionId;
 
 use super::commit::unlock;
 use super::{Record, State, Transaction};
-use crate::Now;
 use crate::execute::attempt::Patience;
 use crate::transaction::footprint::{Footprint, Need, SlotSet};
 use crate::worker::{KeptShard, ShardGuard, ShardHandle};
+use carousel_commands::Now;
 
 /// How long a request lets others overtake it before it claims its slots.
 pub(crate) const OVERTAKEN_NS: u64 = 2_000_000;

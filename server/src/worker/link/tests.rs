@@ -1,6 +1,6 @@
 //! The life of a link: over real sockets, and for the follower's end with a shard behind it.
 
-use std::io::{self, Read};
+use std::io::{self, Read, Write};
 use std::net::TcpStream;
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -18,10 +18,10 @@ use carousel_wal::SyncError;
 use rustix::net::sockopt;
 
 use super::*;
-use crate::config::{ClusterState, ConfigCommand, ConfigReply, MemberSpec, apply};
 use crate::shard_thread::run_shard;
 use crate::worker::peer::{SILENCE_ASKED, notice_silence};
 use crate::worker::{Cores, Message, ShardContext};
+use carousel_cluster::config::{ClusterState, ConfigCommand, ConfigReply, MemberSpec, apply};
 
 #[test]
 fn one_long_record_is_no_backlog() {
@@ -127,9 +127,12 @@ impl Follower {
         Self { shard, accept, control, thread }
     }
 
+    /// Connects, and opens one link. As a lane does, it sends a frame of kind 1 for the link with number 1.
     fn dial(&self, hello: ShardLinkHello) -> TcpStream {
-        let (ours, theirs) = socket_pair();
-        (self.accept)(LinkKind::Replication, hello, theirs.into());
+        let (mut ours, theirs) = socket_pair();
+        let [from, to] = [hello.from_shard, hello.to_shard].map(|shard| shard.0.to_le_bytes());
+        ours.write_all(&[&[1, 1, 0, 0, 0][..], &from, &to].concat()).unwrap();
+        (self.accept)(LinkKind::Lane, carousel_lane::Lane::shared_hello(&hello), theirs.into());
         ours
     }
 
@@ -184,14 +187,26 @@ fn cluster_of(nodes: &[u8]) -> Arc<ClusterState> {
     Arc::new(state)
 }
 
-/// Does the other side keep the connection? (As far as can be known: for a moment.)
+/// Does the other side keep the link? (As far as can be known: for a moment.)
 fn is_open(stream: &mut TcpStream) -> bool {
-    stream.set_read_timeout(Some(Duration::from_millis(100))).unwrap();
-    stream.read(&mut [0]).is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
+    !ends_within(stream, Duration::from_millis(100))
 }
 
-/// Does the other side close the connection?
+/// Does the other side close the link?
 fn ends(stream: &mut TcpStream) -> bool {
-    stream.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
-    matches!(stream.read(&mut [0]), Ok(0))
+    ends_within(stream, Duration::from_secs(10))
+}
+
+fn ends_within(stream: &mut TcpStream, time: Duration) -> bool {
+    const CREDIT: u8 = 3;
+    const CLOSE: u8 = 4;
+    stream.set_read_timeout(Some(time)).unwrap();
+    let mut frame = [0; 9];
+    loop {
+        match stream.read_exact(&mut frame) {
+            Ok(()) if frame[0] == CLOSE => return true,
+            Ok(()) => assert_eq!(frame[0], CREDIT),
+            Err(error) => return error.kind() != io::ErrorKind::WouldBlock,
+        }
+    }
 }

@@ -14,7 +14,7 @@ use carousel_tls::{PolledSocket, Received, Socket};
 use parking_lot::Mutex;
 
 use crate::frame::LinkNumber;
-use crate::mux::{Backlog, Framing, Input, Mux, Notice, Side};
+use crate::mux::{Backlog, Input, Mux, Notice, Side};
 use crate::platform::{EventFlags, PEER_CLOSED, Poller};
 
 /// A thread makes at most this many sends in a row. The rest waits for [`crate::Lane::poll`].
@@ -50,8 +50,6 @@ pub struct Origin {
     pub hello: ShardLinkHello,
     /// This node's end.
     pub side: Side,
-    /// How the links are carried.
-    pub framing: Framing,
     /// The other node has proved the secret.
     pub is_proven: bool,
     /// The connection has TLS.
@@ -93,7 +91,7 @@ impl Connection {
         poller.add(socket.tcp(), id.0, interest)?;
         Ok(Self {
             id,
-            mux: Mutex::new(Mux::new(origin.framing, origin.side)),
+            mux: Mutex::new(Mux::new(origin.side)),
             origin,
             tcp: socket.tcp().clone(),
             poller,
@@ -140,9 +138,8 @@ impl Connection {
 
     fn change<T>(&self, change: impl FnOnce(&mut Mux) -> T) -> T {
         let mut mux = self.mux.lock();
-        let was_reading = mux.wants_input();
         let result = change(&mut mux);
-        if mux.has_output() || was_reading != mux.wants_input() {
+        if mux.has_output() {
             self.is_due.store(true, Ordering::Release);
         }
         result
@@ -181,14 +178,12 @@ impl Connection {
             traffic.sends_to_replicas += u64::from(bytes > 0 && self.origin.side == Side::Dialler);
         }
         let has_more = mux.has_output();
-        let wants_input = mux.wants_input();
         drop(mux);
         let is_sent = io.socket.send()?;
         if has_more && is_sent {
             self.is_due.store(true, Ordering::Relaxed);
         }
-        let mut wanted = PEER_CLOSED;
-        wanted.set(EventFlags::IN, wants_input);
+        let mut wanted = PEER_CLOSED | EventFlags::IN;
         wanted.set(EventFlags::OUT, !is_sent || is_last);
         // After the last send, this also wakes a thread that waits for a change of the poller.
         if std::mem::replace(interest, wanted) != wanted || is_last {
@@ -288,9 +283,6 @@ impl Link {
     /// Closes it, and drops its bytes of both directions.
     pub fn close(&self) {
         self.connection.change(|mux| mux.close(self.number));
-        if self.connection.origin.framing == Framing::Single {
-            self.connection.close();
-        }
     }
 }
 

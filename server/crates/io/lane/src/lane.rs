@@ -11,7 +11,7 @@ use parking_lot::RwLock;
 
 use crate::connection::{Connection, ConnectionId, Event, Link, Origin, Traffic};
 use crate::first_of_lane;
-use crate::mux::{Framing, Side};
+use crate::mux::Side;
 use crate::platform::{EventFlags, PEER_CLOSED, Poller};
 
 /// One poll reads at most this much of each socket.
@@ -45,28 +45,24 @@ impl Lane {
         self.poller.is_ready()
     }
 
-    /// Takes over a connection after its handshake. With [`Framing::Single`], it returns the only link.
+    /// Takes over a connection after its handshake.  
     ///
     /// # Errors
     /// The socket cannot be watched.
-    pub fn add(&self, origin: Origin, socket: Socket) -> io::Result<Option<Link>> {
+    pub fn add(&self, origin: Origin, socket: Socket) -> io::Result<()> {
         // A poll that finds the socket must find the connection.
         let mut connections = self.connections.write();
         let id = ConnectionId(self.next_id.fetch_add(1, Ordering::Relaxed));
         let connection = Arc::new(Connection::new(id, origin, socket, self.poller.clone())?);
-        let Origin { hello, framing, .. } = connection.origin();
-        let link = (*framing == Framing::Single).then(|| connection.open(hello.from_shard, hello.to_shard));
         connections.push(connection);
-        Ok(link)
+        Ok(())
     }
 
     /// Opens a link between the shards of this hello, if their lanes have a connection.
     pub fn open(&self, hello: &ShardLinkHello) -> Option<Link> {
         let wanted = Self::shared_hello(hello);
         let connections = self.connections.read();
-        let fits = |origin: &Origin| {
-            (origin.side, origin.framing) == (Side::Dialler, Framing::Shared) && origin.hello == wanted
-        };
+        let fits = |origin: &Origin| origin.side == Side::Dialler && origin.hello == wanted;
         let connection = connections.iter().find(|connection| fits(connection.origin()))?;
         Some(connection.open(hello.from_shard, hello.to_shard))
     }
@@ -156,13 +152,7 @@ mod tests {
         let listener = (10_000..11_000).find_map(|port| TcpListener::bind(("127.0.0.1", port)).ok()).unwrap();
         let dialled = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         [(Side::Dialler, dialled), (Side::Listener, listener.accept().unwrap().0)].map(|(side, socket)| {
-            let origin = Origin {
-                hello: hello(0),
-                side,
-                framing: Framing::Shared,
-                is_proven: false,
-                is_encrypted: false,
-            };
+            let origin = Origin { hello: hello(0), side, is_proven: false, is_encrypted: false };
             let lane = Lane::new().unwrap();
             lane.add(origin, socket.into()).unwrap();
             lane

@@ -23,7 +23,7 @@ mod platform;
 use carousel_protocol::ShardId;
 pub use connection::{Connection, ConnectionId, Event, Link, Origin, Traffic};
 pub use lane::Lane;
-pub use mux::{Backlog, Framing, Input, LinkState, Side};
+pub use mux::{Backlog, Input, LinkState, Side};
 
 /// The most shards of a lane. It is part of the peer protocol.
 pub const LANE_SHARDS: u16 = 8;

@@ -24,15 +24,6 @@ const BUFFER_BYTES_KEPT: usize = 256 << 10;
 /// Far more than two lanes need, even while their shards are too busy to drop the closed ones.
 const LINKS_MAX: usize = 4096;
 
-/// How a connection carries its links.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Framing {
-    /// Any number of links, in frames.
-    Shared,
-    /// The bytes of one link as they are, for peer protocols before 6.
-    Single,
-}
-
 /// An end of a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Side {
@@ -162,7 +153,6 @@ fn reuse(buffer: &mut Vec<u8>) {
 }
 
 pub(crate) struct Mux {
-    framing: Framing,
     side: Side,
     /// A link is here until [`Self::remove`].
     links: LiteMap<LinkNumber, End>,
@@ -178,25 +168,21 @@ pub(crate) struct Mux {
 }
 
 impl Mux {
-    pub(crate) fn new(framing: Framing, side: Side) -> Self {
+    pub(crate) fn new(side: Side) -> Self {
         let (links, last_opened, control, turns, header, arriving, has_ended) = Default::default();
-        Self { framing, side, links, last_opened, control, turns, header, arriving, has_ended }
+        Self { side, links, last_opened, control, turns, header, arriving, has_ended }
     }
 
-    /// Adds a link from a local shard. With [`Framing::Single`], each side calls this once before anything else.
+    /// Adds a link from a local shard.  
     pub(crate) fn open(&mut self, from: ShardId, to: ShardId) -> LinkNumber {
         // After a wrap, the listener ends the connection.
         self.last_opened.0 = self.last_opened.0.wrapping_add(1);
         let link = self.last_opened;
         let mut end = End { shard: from, ..End::default() };
-        match self.framing {
-            _ if self.has_ended => end.close(),
-            Framing::Shared => Frame::Open { from, to }.encode(link, &mut self.control),
-            Framing::Single => {
-                end.state = LinkState::Open;
-                end.credit = usize::MAX;
-                self.arriving = (link, usize::MAX);
-            }
+        if self.has_ended {
+            end.close();
+        } else {
+            Frame::Open { from, to }.encode(link, &mut self.control);
         }
         self.links.insert(link, end);
         link
@@ -231,7 +217,7 @@ impl Mux {
         mut spare: Vec<u8>,
     ) -> Option<Input> {
         let end = self.links.get_mut(&link).filter(|end| end.input.len() <= bytes_max)?;
-        if self.framing == Framing::Shared && end.state == LinkState::Open {
+        if end.state == LinkState::Open {
             end.taken += end.input.len();
             if end.taken >= WINDOW_BYTES / 4 {
                 Frame::Credit(std::mem::take(&mut end.taken) as u32).encode(link, &mut self.control);
@@ -244,7 +230,7 @@ impl Mux {
     /// Closes a link, and drops its bytes of both directions.
     pub(crate) fn close(&mut self, link: LinkNumber) {
         let Some(end) = self.links.get_mut(&link) else { return };
-        if self.framing == Framing::Shared && end.state != LinkState::Closed {
+        if end.state != LinkState::Closed {
             Frame::Close.encode(link, &mut self.control);
         }
         end.input = Vec::new();
@@ -282,12 +268,6 @@ impl Mux {
         }
     }
 
-    /// Whether the socket should be read. Without frames, only TCP can slow the sender down.
-    #[inline]
-    pub(crate) fn wants_input(&self) -> bool {
-        self.framing == Framing::Shared || self.links.values().all(|end| end.input.len() < WINDOW_BYTES)
-    }
-
     pub(crate) fn has_output(&self) -> bool {
         !self.control.is_empty() || !self.turns.is_empty()
     }
@@ -310,9 +290,7 @@ impl Mux {
                 && end.queued.bytes.is_empty()
                 && self.turns.is_empty();
             let bytes = if is_moved { left } else { left.min(end.credit).min(TURN_BYTES) };
-            if self.framing == Framing::Shared {
-                Frame::Data(bytes as u32).encode(link, out);
-            }
+            Frame::Data(bytes as u32).encode(link, out);
             if is_moved {
                 std::mem::swap(&mut end.sending.bytes, rest);
             } else {
@@ -369,15 +347,13 @@ impl Mux {
         let Some(end) = self.links.get_mut(&link).filter(|end| end.state == LinkState::Open) else {
             return Ok(());
         };
-        if self.framing == Framing::Shared && end.taken + end.input.len() + data.len() > WINDOW_BYTES {
+        if end.taken + end.input.len() + data.len() > WINDOW_BYTES {
             return Err(Violation::Window);
         }
         if end.input.is_empty() {
             notify(Notice::Input(end.shard));
         }
-        end.input.reserve(
-            data.len() + if self.framing == Framing::Shared { self.arriving.1.min(TURN_BYTES) } else { 0 },
-        );
+        end.input.reserve(data.len() + self.arriving.1.min(TURN_BYTES));
         end.input.extend_from_slice(data);
         Ok(())
     }

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use carousel_cluster::config::{ClusterState, host_port};
+use carousel_cluster::config::{ClusterState, PEER_VERSION_MIN, host_port};
 use carousel_protocol::NodeId;
 use tokio::sync::watch;
 
@@ -33,6 +33,8 @@ struct Entry {
     announced: Option<String>,
     /// From other sources. Each is tried once.
     suggested: BTreeSet<String>,
+    /// See [`AddressBook::note_protocol`].
+    outdated_protocol: Option<u16>,
 }
 
 impl AddressBook {
@@ -40,9 +42,21 @@ impl AddressBook {
         Self { state, entries: Mutex::default() }
     }
 
-    /// The peer protocol to dial with.
+    /// The peer protocol to dial with. The old members of an outdated cluster refuse it.
     pub(super) fn peer_version(&self) -> u16 {
-        self.state.borrow().peer_version()
+        self.state.borrow().peer_version().max(PEER_VERSION_MIN)
+    }
+
+    /// A member has connected with this outdated protocol, or with `None` a supported one.
+    pub fn note_protocol(&self, node: NodeId, outdated: Option<u16>) {
+        if self.registered(node).is_some() {
+            self.entries().entry(node).or_default().outdated_protocol = outdated;
+        }
+    }
+
+    /// The members that last connected with an outdated protocol, each with that.
+    pub fn outdated_members(&self) -> Vec<(NodeId, u16)> {
+        self.entries().iter().filter_map(|(node, entry)| Some((*node, entry.outdated_protocol?))).collect()
     }
 
     /// The address to dial.

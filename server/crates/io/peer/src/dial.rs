@@ -78,7 +78,6 @@ impl Dialer {
         let address = self.addresses().current(hello.to)?;
         let hello = ShardLinkHello { has_secret: self.guard().secret().is_some(), ..hello };
         let hello = match kind {
-            LinkKind::Replication => Hello::ShardLink(hello),
             LinkKind::Lane => Hello::Lane(hello),
             LinkKind::Proxy => Hello::ProxyLink(hello),
         };

@@ -25,6 +25,9 @@ use super::secret::{Guard, Key, Nonce, Proof, Shown};
 /// No message of a handshake is longer.
 const MESSAGE_BYTES_MAX: usize = 128;
 
+/// A proof covers the hello as if it named this version, whichever it names.
+const PROOF_VERSION: u16 = 2;
+
 #[derive(Debug, Serialize, Deserialize)]
 enum Reply {
     Challenge(Nonce),
@@ -198,7 +201,7 @@ pub(super) async fn demand_tls(stream: &mut (impl AsyncWrite + Unpin)) -> io::Re
 
 /// What a proof covers. The listener's nonce comes first.
 fn transcript(role: Role, hello: &Hello, nonces: &[Nonce; 2]) -> Vec<u8> {
-    postcard::to_stdvec(&(role, nonces, hello.encode())).expect("plain data always encodes")
+    postcard::to_stdvec(&(role, nonces, hello.encode_as(PROOF_VERSION))).expect("plain data always encodes")
 }
 
 async fn send(stream: &mut (impl AsyncWrite + Unpin), message: &impl Serialize) -> io::Result<()> {

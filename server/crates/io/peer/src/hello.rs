@@ -15,8 +15,8 @@
 use std::io;
 use std::time::Duration;
 
-use carousel_cluster::config::{PEER_VERSION, PEER_VERSION_MIN};
-use carousel_protocol::{Incarnation, NodeId, ShardId};
+use carousel_cluster::config::{PEER_VERSION, PEER_VERSION_MIN, migrate};
+use carousel_protocol::{Incarnation, NodeId, Retired, ShardId};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
@@ -26,6 +26,8 @@ use super::HELLO_BYTES_MAX;
 pub const MAGIC: [u8; 4] = *b"CRSL";
 /// The newest version of what follows on the connection.
 pub const VERSION: u16 = PEER_VERSION;
+/// What a node of the last release states while it knows no cluster.
+const VERSION_WITHOUT_CLUSTER: u16 = 2;
 /// Bytes before the body.
 pub const PRELUDE_BYTES: usize = 8;
 
@@ -34,19 +36,17 @@ pub const PRELUDE_BYTES: usize = 8;
 pub enum Hello {
     /// Calls between control threads.
     Rpc(RpcHello),
-    /// One replication link, before peer protocol 6.
-    ShardLink(ShardLinkHello),
-    /// Calls from a proxy to a shard. Since peer protocol 4.
+    #[doc(hidden)]
+    Retired1(Retired),
+    /// Calls from a proxy to a shard.
     ProxyLink(ShardLinkHello),
-    /// The replication links between two lanes, each named by its first shard. Since peer protocol 6.
+    /// The replication links between two lanes, each named by its first shard.
     Lane(ShardLinkHello),
 }
 
 /// What a connection between two shards carries.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LinkKind {
-    /// See [`Hello::ShardLink`].
-    Replication,
     /// See [`Hello::ProxyLink`].
     Proxy,
     /// See [`Hello::Lane`].
@@ -100,13 +100,21 @@ pub enum HelloError {
     /// Something else talks to the peer port.
     #[error("the first bytes are not those of a Carousel node")]
     Magic,
-    /// A node of another version.
+    /// A node of a later version.
     #[error(
-        "the other side speaks peer protocol version {theirs}, this node {PEER_VERSION_MIN} to {VERSION}. Upgrade the older node. An upgrade from version 1 needs all nodes stopped"
+        "the other side speaks peer protocol version {theirs}, this node at most {VERSION}. Upgrade this node"
     )]
     Version {
         /// What the other side said.
         theirs: u16,
+    },
+    /// A node of a version before the last release.
+    #[error("the other side {}", migrate::advice(*.theirs))]
+    Outdated {
+        /// What the other side said.
+        theirs: u16,
+        /// Who it says it is, if this version can read that.
+        caller: Option<NodeId>,
     },
     /// Longer than any hello.
     #[error("a hello of {0} bytes, at most {HELLO_BYTES_MAX} are allowed")]
@@ -138,7 +146,8 @@ impl Hello {
     pub fn caller(&self) -> NodeId {
         match self {
             Self::Rpc(hello) => hello.from,
-            Self::ShardLink(hello) | Self::ProxyLink(hello) | Self::Lane(hello) => hello.from,
+            Self::Retired1(retired) => match *retired {},
+            Self::ProxyLink(hello) | Self::Lane(hello) => hello.from,
         }
     }
 
@@ -146,7 +155,8 @@ impl Hello {
     pub fn callee(&self) -> Option<NodeId> {
         match self {
             Self::Rpc(hello) => hello.to,
-            Self::ShardLink(hello) | Self::ProxyLink(hello) | Self::Lane(hello) => Some(hello.to),
+            Self::Retired1(retired) => match *retired {},
+            Self::ProxyLink(hello) | Self::Lane(hello) => Some(hello.to),
         }
     }
 
@@ -154,11 +164,12 @@ impl Hello {
     pub fn has_secret(&self) -> bool {
         match self {
             Self::Rpc(hello) => hello.has_secret,
-            Self::ShardLink(hello) | Self::ProxyLink(hello) | Self::Lane(hello) => hello.has_secret,
+            Self::Retired1(retired) => match *retired {},
+            Self::ProxyLink(hello) | Self::Lane(hello) => hello.has_secret,
         }
     }
 
-    /// The frame's bytes in the oldest version, which every listener accepts.
+    /// The frame's bytes in the oldest version that this build speaks.
     pub fn encode(&self) -> Vec<u8> {
         self.encode_as(PEER_VERSION_MIN)
     }
@@ -181,9 +192,9 @@ impl Hello {
             return Err(HelloError::Magic);
         }
         let Some((prelude, rest)) = input.split_first_chunk::<PRELUDE_BYTES>() else { return Ok(None) };
-        let body_bytes = check_prelude(prelude)?;
+        let Prelude { version, body_bytes } = check_prelude(prelude)?;
         let Some(body) = rest.get(..body_bytes) else { return Ok(None) };
-        Ok(Some((decode_body(body)?, PRELUDE_BYTES + body_bytes)))
+        Ok(Some((decode_body(version, body)?, PRELUDE_BYTES + body_bytes)))
     }
 }
 
@@ -199,35 +210,45 @@ where
         prelude[0] = stream.read_u8().await.map_err(|_| HelloReadError::Empty)?;
         stream.read_exact(&mut prelude[1..]).await?;
         let mut body = [0; HELLO_BYTES_MAX];
-        let body = &mut body[..check_prelude(&prelude)?];
+        let Prelude { version, body_bytes } = check_prelude(&prelude)?;
+        let body = &mut body[..body_bytes];
         stream.read_exact(body).await?;
-        Ok(decode_body(body)?)
+        Ok(decode_body(version, body)?)
     };
     tokio::time::timeout(limit, read).await.unwrap_or(Err(HelloReadError::Timeout(limit)))
 }
 
-/// The body's length.
-fn check_prelude(prelude: &[u8; PRELUDE_BYTES]) -> Result<usize, HelloError> {
+struct Prelude {
+    version: u16,
+    body_bytes: usize,
+}
+
+fn check_prelude(prelude: &[u8; PRELUDE_BYTES]) -> Result<Prelude, HelloError> {
     let [m0, m1, m2, m3, v0, v1, l0, l1] = *prelude;
     if [m0, m1, m2, m3] != MAGIC {
         return Err(HelloError::Magic);
     }
     let theirs = u16::from_le_bytes([v0, v1]);
-    if !(PEER_VERSION_MIN..=VERSION).contains(&theirs) {
+    if theirs > VERSION {
         return Err(HelloError::Version { theirs });
     }
     let body_bytes = usize::from(u16::from_le_bytes([l0, l1]));
     if body_bytes > HELLO_BYTES_MAX {
         return Err(HelloError::Length(body_bytes));
     }
-    Ok(body_bytes)
+    Ok(Prelude { version: theirs, body_bytes })
 }
 
-fn decode_body(body: &[u8]) -> Result<Hello, HelloError> {
-    match postcard::take_from_bytes(body) {
-        Ok((hello, [])) => Ok(hello),
-        Ok(_) | Err(_) => Err(HelloError::Body),
+fn decode_body(version: u16, body: &[u8]) -> Result<Hello, HelloError> {
+    let hello = match postcard::take_from_bytes(body) {
+        Ok((hello, [])) => Some(hello),
+        Ok(_) | Err(_) => None,
+    };
+    let knows_no_cluster = matches!(hello, Some(Hello::Rpc(RpcHello { member_at: None, .. })));
+    if version >= PEER_VERSION_MIN || version == VERSION_WITHOUT_CLUSTER && knows_no_cluster {
+        return hello.ok_or(HelloError::Body);
     }
+    Err(HelloError::Outdated { theirs: version, caller: hello.as_ref().map(Hello::caller) })
 }
 
 #[cfg(test)]
@@ -242,7 +263,7 @@ mod tests {
             (id(), proptest::option::of(id())).prop_map(|(from, to)| Hello::Rpc(RpcHello::new(from, to))),
             (id(), id(), id(), any::<u64>(), any::<u16>(), any::<u16>()).prop_map(
                 |(cluster_id, from, to, incarnation, from_shard, to_shard)| {
-                    Hello::ShardLink(ShardLinkHello {
+                    Hello::Lane(ShardLinkHello {
                         cluster_id,
                         from,
                         incarnation: Incarnation(incarnation),
@@ -279,11 +300,19 @@ mod tests {
     }
 
     #[test]
-    fn every_version_of_this_build_is_accepted_and_no_other() {
-        let hello = Hello::Rpc(RpcHello::new(NodeId([1; 20]), None));
-        let accepted: Vec<_> =
-            (0..VERSION + 2).filter(|version| Hello::decode(&hello.encode_as(*version)).is_ok()).collect();
-        assert_eq!(accepted, Vec::from_iter(PEER_VERSION_MIN..=VERSION));
+    fn a_member_must_speak_a_version_of_this_build_and_a_lone_node_of_the_last_release_is_heard_too() {
+        let lone = RpcHello::new(NodeId([1; 20]), None);
+        let member = Hello::Rpc(RpcHello { member_at: Some("a:1".into()), ..lone.clone() });
+        let accepted = |hello: &Hello| {
+            Vec::from_iter(
+                (0..VERSION + 2).filter(|version| Hello::decode(&hello.encode_as(*version)).is_ok()),
+            )
+        };
+        let spoken = Vec::from_iter(PEER_VERSION_MIN..=VERSION);
+        assert_eq!(accepted(&member), spoken);
+        assert_eq!(accepted(&Hello::Rpc(lone)), [&[2], &spoken[..]].concat());
+        let caller = Some(NodeId([1; 20]));
+        assert_eq!(Hello::decode(&member.encode_as(9)), Err(HelloError::Outdated { theirs: 9, caller }));
     }
 
     #[test]

@@ -91,6 +91,9 @@ async fn accept(listener: TcpListener, service: Arc<dyn RpcService>, on_link: On
         let (service, on_link) = (service.clone(), on_link.clone());
         connections.spawn(async move {
             if let Err(fault) = serve(stream, from, hello_place, &service, &on_link).await {
+                if let Fault::Version(HelloError::Outdated { theirs, caller: Some(node) }) = fault {
+                    service.note_outdated_caller(node, theirs);
+                }
                 fault.log(from, &*service);
             }
         });
@@ -128,7 +131,6 @@ async fn serve(
             () = service.guard().tls.revokes(is_encrypted) => {}
             ended = serve_calls(stream, hello, service.clone()) => ended?,
         },
-        Hello::ShardLink(hello) => on_link(LinkKind::Replication, hello, stream.into_socket()?),
         Hello::Lane(hello) => on_link(LinkKind::Lane, hello, stream.into_socket()?),
         Hello::ProxyLink(hello) => on_link(LinkKind::Proxy, hello, stream.into_socket()?),
     }
@@ -194,7 +196,9 @@ impl From<HelloReadError> for Fault {
     fn from(error: HelloReadError) -> Self {
         match error {
             HelloReadError::Empty => Self::Harmless,
-            HelloReadError::Hello(version @ HelloError::Version { .. }) => Self::Version(version),
+            HelloReadError::Hello(version @ (HelloError::Version { .. } | HelloError::Outdated { .. })) => {
+                Self::Version(version)
+            }
             HelloReadError::Hello(_) | HelloReadError::Io(_) | HelloReadError::Timeout(_) => {
                 Self::Garbage(error.to_string())
             }

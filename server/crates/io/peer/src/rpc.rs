@@ -118,6 +118,9 @@ pub trait RpcService: Send + Sync + 'static {
     /// A caller at `source` has passed the guard. It may mean another node, and is then refused afterwards.
     fn note_caller(&self, hello: &RpcHello, source: IpAddr);
 
+    /// A connection was refused because its protocol is too old. Nothing proves that it came from this node.
+    fn note_outdated_caller(&self, _node: NodeId, _protocol: u16) {}
+
     /// Answers one call. The future runs to its end even if the caller gives up.
     fn serve(self: Arc<Self>, from: NodeId, request: Vec<u8>) -> BoxFuture<'static, Vec<u8>>;
 }

@@ -495,6 +495,11 @@ impl ConfigGroup {
         self.core.seat.commits.space.is_waiting.load(Ordering::Relaxed)
     }
 
+    /// The members whose last connection was refused for its old peer protocol, each with that protocol.
+    pub fn outdated_members(&self) -> Vec<(NodeId, u16)> {
+        self.core.addresses().outdated_members()
+    }
+
     /// The members that this node does not reach, although others do.
     pub fn broken_links(&self) -> Vec<NodeId> {
         self.core.reach.broken_links()

@@ -49,7 +49,7 @@ pub use gate::Leadership;
 pub use group::{ConfigGroup, CreateError, GroupOptions, NodeHandler, PeerCallError, PeerTarget};
 pub use propose::{COMMAND_BYTES_MAX, ProposeError};
 pub use recovery::Recovered;
-pub use state_machine::stored_state;
+pub use state_machine::{StoredState, stored_state};
 pub use types::{Proposal, ProposalId, TypeConfig};
 pub use voters::voter_target;
 

@@ -65,10 +65,6 @@ impl Core {
         command: ConfigCommand,
         after: Duration,
     ) -> Result<ConfigReply, ProposeError> {
-        // A member that cannot decode an entry cannot follow the log beyond it.
-        if let Some(Err(error)) = command.feature().map(|feature| self.state.borrow().require(feature)) {
-            return Ok(ConfigReply::Refused(error.to_string()));
-        }
         let proposal = Proposal { id: self.next_proposal(), command };
         let bytes = encode(&proposal).len();
         if bytes > COMMAND_BYTES_MAX {

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use carousel_cluster::config::Feature;
 use carousel_protocol::NodeId;
 use carousel_runtime::cadence::next_tick;
 use openraft::raft::VoteRequest;
@@ -118,8 +117,7 @@ impl Seat {
 
     /// Whether the cluster is so large that learners hear their leader only about once a second.
     pub(super) fn has_sparse_heartbeats(&self) -> bool {
-        let state = self.network.state.borrow();
-        state.members.len() > FULL_HEARTBEATS_MEMBERS_MAX && state.supports(Feature::SparseHeartbeats)
+        self.network.state.borrow().members.len() > FULL_HEARTBEATS_MEMBERS_MAX
     }
 
     /// Sends a message to each of `nodes` but this one. The receiver yields the answers that come within `timeout`, and closes

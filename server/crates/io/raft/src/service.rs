@@ -41,7 +41,14 @@ impl RpcService for Service {
 
     fn note_caller(&self, hello: &RpcHello, source: IpAddr) {
         if let Some(core) = self.core.upgrade() {
+            core.addresses().note_protocol(hello.from, None);
             core.note_caller(hello, source);
+        }
+    }
+
+    fn note_outdated_caller(&self, node: NodeId, protocol: u16) {
+        if let Some(core) = self.core.upgrade() {
+            core.addresses().note_protocol(node, Some(protocol));
         }
     }
 

@@ -6,7 +6,7 @@ use std::io::Cursor;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use carousel_cluster::config::{ClusterState, ConfigReply, PEER_VERSION, PEER_VERSION_MIN, apply};
+use carousel_cluster::config::{ClusterState, ConfigReply, PEER_VERSION, apply, migrate};
 use openraft::storage::{RaftStateMachine, Snapshot};
 use openraft::{EntryPayload, RaftSnapshotBuilder, StorageIOError};
 use serde::{Deserialize, Serialize};
@@ -18,13 +18,9 @@ use super::message::decode;
 use super::types::{Entry, LogId, Membership, Replies, SnapshotMeta, StorageError, TypeConfig};
 
 /// Version of a snapshot's layout: this byte, then [`Content`] in MessagePack with field names.
-const FORMAT: u8 = 3;
-/// The same layout, once the cluster has left peer protocol 2. Builds of that protocol refuse it. They would otherwise
-/// drop the fields that they do not know.
-const FORMAT_RAISED: u8 = 4;
-/// Earlier layouts, in postcard. They are still read.
-const FORMAT_1: u8 = 1;
-const FORMAT_2: u8 = 2;
+const FORMAT: u8 = 4;
+/// Old versions wrote the same layout with this byte. [`migrate`] reads the formats below it.
+const FORMAT_3: u8 = 3;
 
 /// What a snapshot holds.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -36,8 +32,7 @@ pub(super) struct Content {
 impl Content {
     /// A snapshot's bytes.
     pub(super) fn encode(&self) -> Vec<u8> {
-        let mut bytes =
-            vec![if self.state.peer_version() > PEER_VERSION_MIN { FORMAT_RAISED } else { FORMAT }];
+        let mut bytes = vec![FORMAT];
         rmp_serde::encode::write_named(&mut bytes, self).expect("plain data always encodes");
         bytes
     }
@@ -48,7 +43,7 @@ impl Content {
 
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, String> {
         match bytes.split_first() {
-            Some((&(FORMAT | FORMAT_RAISED), content)) => {
+            Some((&(FORMAT | FORMAT_3), content)) => {
                 let content: Self = rmp_serde::from_slice(content).map_err(|error| error.to_string())?;
                 match content.state.peer_version() {
                     ..=PEER_VERSION => Ok(content),
@@ -57,17 +52,14 @@ impl Content {
                     )),
                 }
             }
-            Some((&format @ (FORMAT_1 | FORMAT_2), content)) => {
-                let old = match format {
-                    FORMAT_1 => ClusterState::decode_format_1(content),
-                    _ => ClusterState::decode_format_2(content),
-                };
-                let (state, rest) = old.map_err(|error| error.to_string())?;
+            Some((&format @ 1..FORMAT_3, content)) => {
+                let (state, rest) =
+                    migrate::decode_snapshot(format, content).map_err(|error| error.to_string())?;
                 Ok(Self { state: Arc::new(state), replies: decode(rest)? })
             }
-            Some((format, _)) => Err(format!(
-                "a snapshot of format {format}, this version reads {FORMAT_1} to {FORMAT_RAISED}"
-            )),
+            Some((format, _)) => {
+                Err(format!("a snapshot of format {format}, this version reads 1 to {FORMAT}"))
+            }
             None => Err("an empty snapshot".into()),
         }
     }
@@ -137,7 +129,7 @@ impl StateMachine {
 
     /// Tells the disk if this state, which is about to be published, has a new peer protocol.
     fn note_protocol(&self, state: &ClusterState) {
-        if state.peer_version() > self.published.borrow().peer_version() {
+        if state.raised_peer_version > self.published.borrow().raised_peer_version {
             self.disk.send(Op::Protocol(state.peer_version()));
         }
     }
@@ -147,12 +139,26 @@ impl StateMachine {
     }
 }
 
-/// The agreed state as far as the config group's file in `dir` knows it to be committed. It takes no part in the group, and closes
-/// the file again.
+/// What the config group's file says of the agreed state.
+pub struct StoredState {
+    /// The state as far as the file knows it to be committed.
+    pub committed: Arc<ClusterState>,
+    /// The state after all entries of the file.
+    latest: Arc<ClusterState>,
+}
+
+impl StoredState {
+    /// The state, if it is [outdated](migrate::is_outdated) or may turn out to be.
+    pub fn outdated(&self) -> Option<&ClusterState> {
+        [&*self.committed, &*self.latest].into_iter().find(|state| migrate::is_outdated(state))
+    }
+}
+
+/// Reads the config group's file in `dir`. It takes no part in the group, and closes the file again.
 ///
 /// # Errors
 /// As [`crate::ConfigGroup::open`].
-pub async fn stored_state(dir: &Path) -> Result<Arc<ClusterState>, OpenError> {
+pub async fn stored_state(dir: &Path) -> Result<StoredState, OpenError> {
     let (disk, loaded) = Disk::open(dir).await?;
     let thread = disk.take_thread().expect("the disk is new");
     drop(disk);
@@ -160,13 +166,19 @@ pub async fn stored_state(dir: &Path) -> Result<Arc<ClusterState>, OpenError> {
     thread.join().map_err(|_| OpenError::Start("the disk thread panicked".into()))?;
     let mut machine = Machine::restore(dir, loaded.snapshot)?;
     let index_of = |id: Option<LogId>| id.map(|id| id.index);
+    let mut committed = None;
     for (entry, _) in loaded.entries {
         let index = Some(entry.log_id.index);
-        if index > index_of(machine.applied) && index <= index_of(loaded.committed) {
-            machine.apply(entry);
+        if index <= index_of(machine.applied) {
+            continue;
         }
+        if index > index_of(loaded.committed) {
+            committed.get_or_insert_with(|| machine.content.state.clone());
+        }
+        machine.apply(entry);
     }
-    Ok(machine.content.state)
+    let latest = machine.content.state;
+    Ok(StoredState { committed: committed.unwrap_or_else(|| latest.clone()), latest })
 }
 
 impl Machine {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use carousel_protocol::NodeId;
 
-use crate::config::{ClusterState, Feature};
+use crate::config::ClusterState;
 
 /// The primary under which each active member with a replica port is listed. It follows from the state alone, so all nodes agree.
 ///
@@ -19,10 +19,7 @@ pub fn primaries_by_replica(state: &ClusterState) -> BTreeMap<NodeId, NodeId> {
             *shared.entry((*replica, run.primary())).or_default() += run.len();
         }
     }
-    // The replica ports of older nodes redirect reads.
-    let has_port = |node: &NodeId| {
-        state.supports(Feature::Relay) && state.is_active(*node) && state.health_of(*node).replica_port != 0
-    };
+    let has_port = |node: &NodeId| state.is_active(*node) && state.health_of(*node).replica_port != 0;
     let replicas = || state.members.keys().copied().filter(has_port);
     let mut candidates: Vec<_> = shared.keys().copied().filter(|(replica, _)| has_port(replica)).collect();
     candidates.sort_by_cached_key(|pair| Reverse(shared[pair]));
@@ -79,9 +76,6 @@ mod tests {
         for (count, has_failure) in (3..=12).flat_map(|count| [(count, false), (count, true)]) {
             let mut state = balanced_cluster(count);
             (1..=count).for_each(|n| state.health.entry(node(n)).or_default().replica_port = 7500);
-            state.raised_peer_version = Some(5);
-            assert!(primaries_by_replica(&state).is_empty());
-            state.raised_peer_version = Some(6);
             if has_failure {
                 state.health.entry(node(2)).or_default().status = MemberStatus::Standby;
             }
@@ -96,7 +90,6 @@ mod tests {
     #[test]
     fn a_single_replica_port_is_listed_under_a_primary_whose_slots_it_has() {
         let mut state = balanced_cluster(9);
-        state.raised_peer_version = Some(6);
         state.health.entry(node(4)).or_default().replica_port = 7500;
         let pairs = primaries_by_replica(&state);
         assert_eq!(pairs.len(), 1);

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use carousel_cluster::SlotMask;
-use carousel_cluster::config::{ClusterState, Feature};
+use carousel_cluster::config::ClusterState;
 use carousel_protocol::{Database, NodeId, ShardId, SlotId};
 use carousel_shard::distributed::Location;
 
@@ -40,19 +40,9 @@ pub struct Routes {
     pub unreachable: Vec<NodeId>,
     /// Every slot has a primary that can be called.
     pub are_complete: bool,
-    /// Whether one step may read several slots.
-    reads_across: bool,
-    /// Other nodes may not know [`Batch`](crate::Batch)es. A sender then waits for its calls before it makes further ones.
-    pub has_old_peers: bool,
-    /// All nodes support [`Feature::OneServer`].
-    pub is_one_server: bool,
-    /// All nodes support [`Feature::OffersOnLinks`].
-    pub has_offers_on_links: bool,
-    /// All nodes support [`Feature::MessagesOnLinks`].
-    pub has_messages_on_links: bool,
-    /// The unsharded and mixed databases in the order of their numbers, if all nodes support [`Feature::SeveralDatabases`].
-    pub unsharded: Option<Vec<Database>>,
-    /// The ids of the cluster's wide scripts, if all nodes support [`Feature::GuardedScripts`]. A lone node guards no script.
+    /// The unsharded and mixed databases in the order of their numbers.
+    pub unsharded: Vec<Database>,
+    /// The ids of the cluster's wide scripts. A lone node guards no script.
     pub wide_scripts: Option<BTreeSet<u64>>,
     /// The state that they are from, if writes leave receipts.
     pub receipts_by: Option<Arc<ClusterState>>,
@@ -68,12 +58,7 @@ impl Routes {
             others: Vec::new(),
             unreachable: Vec::new(),
             are_complete: true,
-            reads_across: true,
-            has_old_peers: false,
-            is_one_server: true,
-            has_offers_on_links: true,
-            has_messages_on_links: true,
-            unsharded: Some(Vec::new()),
+            unsharded: Vec::new(),
             wide_scripts: None,
             receipts_by: None,
         }
@@ -85,38 +70,27 @@ impl Routes {
         (me, shard, shard_count): (NodeId, ShardId, u16),
         unreachable: &BTreeSet<NodeId>,
     ) -> Self {
-        let has_receipts = state.members.len() > 1 && state.supports(Feature::Receipts);
+        let has_receipts = state.members.len() > 1;
         let mut routes = Self {
             nodes: vec![Err("it has no primary".into())],
-            reads_across: state.supports(Feature::ReadsAcross),
-            has_old_peers: !state.supports(Feature::Relay),
-            is_one_server: state.supports(Feature::OneServer),
-            has_offers_on_links: state.supports(Feature::OffersOnLinks),
-            has_messages_on_links: state.supports(Feature::MessagesOnLinks),
-            unsharded: state.supports(Feature::SeveralDatabases).then(|| state.databases.not_sharded()),
-            wide_scripts: state
-                .supports(Feature::GuardedScripts)
-                .then(|| state.wide_scripts.ids().iter().copied().collect()),
+            unsharded: state.databases.not_sharded(),
+            wide_scripts: Some(state.wide_scripts.ids().iter().copied().collect()),
             receipts_by: has_receipts.then(|| state.clone()),
             ..Self::alone(shard_count)
         };
         let mut indices = BTreeMap::new();
         for (&id, member) in &state.members {
             indices.insert(id, routes.nodes.len() as u16);
-            routes.nodes.push(match state.require(Feature::Transactions) {
-                _ if id == me => Ok((None, shard_count)),
-                Err(error) => Err(error.to_string()),
-                Ok(()) if unreachable.contains(&id) => {
-                    routes.unreachable.push(id);
-                    Err("its primary is down".into())
-                }
-                Ok(()) => {
-                    routes
-                        .others
-                        .push(Target { node: Some(id), shard: ShardId(shard.0 % member.spec.shards) });
-                    Ok((Some(id), member.spec.shards))
-                }
-            });
+            let shards = member.spec.shards;
+            if id == me {
+                routes.nodes.push(Ok((None, shard_count)));
+            } else if unreachable.contains(&id) {
+                routes.unreachable.push(id);
+                routes.nodes.push(Err("its primary is down".into()));
+            } else {
+                routes.others.push(Target { node: Some(id), shard: ShardId(shard.0 % shards) });
+                routes.nodes.push(Ok((Some(id), shards)));
+            }
         }
         for run in state.slots.runs().iter().filter(|run| !run.recovering) {
             routes.by_slot[run.first.index()..=run.last.index()]
@@ -130,7 +104,7 @@ impl Routes {
     pub fn locate(&self, slot: SlotId) -> Location {
         let Ok(Target { node, shard }) = self.target(slot) else { return Location::default() };
         let number = u64::from(self.by_slot[slot.index()]) << 16 | u64::from(shard.0);
-        Location { is_near: node.is_none(), shard: self.reads_across.then_some(number) }
+        Location { is_near: node.is_none(), shard: Some(number) }
     }
 
     /// The slots of each shard that can be called.

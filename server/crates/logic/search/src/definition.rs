@@ -149,14 +149,6 @@ impl Definition {
         Ok(definition)
     }
 
-    /// Whether a node with peer protocol 5 cannot read it.
-    pub fn needs_protocol_6(&self) -> bool {
-        self.filter.is_some()
-            || self.skips_scan
-            || self.language.needs_protocol_6()
-            || self.attributes.iter().any(|one| matches!(one.kind, Kind::Geo))
-    }
-
     fn take_option(&mut self, words: &mut Words<'_>) -> Result<()> {
         let option = words.next().ok_or(Error::invalid("the index has no SCHEMA"))?;
         match &*upper(option) {

@@ -23,11 +23,11 @@ pub enum Task {
     Describe,
     /// It lists some keys, in no order.
     ListKeys,
-    /// It lists the tags of this attribute. Needs peer protocol 6.
+    /// It lists the tags of this attribute.
     ListTags(usize),
-    /// As [`Task::Find`], for an aggregation without `KNN`. Needs peer protocol 6.
+    /// As [`Task::Find`], for an aggregation without `KNN`.
     Select(Option<Statistics>, Selection),
-    /// It leaves out a new index's first scan. Sent before `FT.CREATE` replies, so no later write is missed. Needs peer protocol 6.
+    /// It leaves out a new index's first scan. Sent before `FT.CREATE` replies, so no later write is missed.
     SkipScan,
 }
 
@@ -43,7 +43,7 @@ pub enum Selection {
 }
 
 impl Task {
-    /// The task that loads least for a request. Needs peer protocol 6.
+    /// The task that loads least for a request.
     pub fn least_for(request: &Request, statistics: Option<Statistics>) -> Self {
         let (Output::Pipeline(pipeline), None) = (&request.output, request.query.knn) else {
             return Self::Find(statistics);

@@ -50,10 +50,6 @@ impl Language {
         Self::ALL.into_iter().find(|one| is(name, one.0)).ok_or_else(|| Error::unsupported("language", name))
     }
 
-    pub(crate) fn needs_protocol_6(self) -> bool {
-        self.1.is_none()
-    }
-
     pub(crate) fn stem(self, term: &[u8]) -> Vec<u8> {
         match (str::from_utf8(term), self.1) {
             (Ok(word), Some(algorithm)) if word.len() <= STEMMED_BYTES_MAX => {

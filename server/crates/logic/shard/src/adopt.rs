@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use carousel_cluster::config::{ClusterState, DatabaseModes, Feature, ModeChange, SlotRange};
+use carousel_cluster::config::{ClusterState, DatabaseModes, ModeChange, SlotRange};
 use carousel_cluster::planted::{Bug, is_planted};
 use carousel_commands::SlotKeys;
 use carousel_commands::keyspace::modes::Modes;
@@ -77,13 +77,11 @@ impl Shard {
         if self.cluster().is_some_and(|old| has_left_pause(&old.databases, &state.databases)) {
             self.sessions.stop_all_timers();
         }
-        self.tables.coordination.pins_sessions = !state.supports(Feature::OnlineModeChange);
         self.config.standing = Membership::Member { state: state.clone(), incarnation };
         self.refresh_recording();
         if has_new_modes {
             self.adopt_modes(&state.databases);
         }
-        self.tables.write_rules.peer_version = state.cluster_id.map(|_| state.peer_version());
         self.upkeep().adopt_hash_seed();
         self.replica.recheck_copies();
         self.turn.news = true;
@@ -303,7 +301,7 @@ impl Shard {
     /// Follows a change of the modes. Clients that wait in such a database may be waiting in the wrong slot.
     pub(crate) fn adopt_modes(&mut self, modes: &DatabaseModes) {
         let mut layout = modes.change.as_ref().map(ModeChange::divisions).unwrap_or_default();
-        let changing = modes.closed.iter().chain(layout.0.keys()).copied();
+        let changing = layout.0.keys().copied();
         let frozen: Vec<_> =
             changing.filter(|number| modes.is_frozen(*number)).filter_map(Database::new).collect();
         self.tables.coordination.revision_floors.clone_from(&modes.revision_floors);
@@ -315,7 +313,6 @@ impl Shard {
             };
             self.effects.change_interest(|interest| interest.dirty_watches(may_move));
         }
-        self.relocated = Default::default();
         let was_flushed = self.copying.adopt(modes.change.as_ref()) && self.tables.modes.was_flushed();
         let mut listed = modes.not_sharded();
         listed.extend(frozen.iter().filter(|database| modes.route(**database).is_sharded()));

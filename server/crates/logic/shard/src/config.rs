@@ -3,16 +3,16 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use carousel_cluster::config::{ClusterState, Feature, MemberStatus};
+use carousel_cluster::config::{ClusterState, MemberStatus};
 use carousel_cluster::quorum;
 use carousel_commands::Now;
 use carousel_protocol::{Epoch, Incarnation, NodeId, ShardId, SlotId};
 use carousel_store::Packing;
 
+use crate::EndpointType;
 use crate::lease::Lease;
 use crate::limits::ShardLimits;
 use crate::slot::Serve;
-use crate::{EndpointType, Refusal};
 
 /// The shard's options, and its node's place in the cluster.
 pub struct ShardConfig {
@@ -69,20 +69,6 @@ impl ShardConfig {
             Membership::Member { state, .. } => Some(state),
             Membership::Lone | Membership::Reserved { .. } => None,
         }
-    }
-
-    /// Whether it is in a cluster whose members all have the feature.
-    pub(crate) fn supports(&self, feature: Feature) -> bool {
-        self.cluster().is_some_and(|state| state.supports(feature))
-    }
-
-    /// Refuses a request that needs a feature which some member lacks.
-    ///
-    /// # Errors
-    /// Some member may run an older build.
-    pub fn require(&self, feature: Feature) -> Result<(), Refusal> {
-        let supported = self.cluster().map_or(Ok(()), |state| state.require(feature));
-        supported.map_err(|error| Refusal::Answer(format!("ERR {error}")))
     }
 
     #[inline]

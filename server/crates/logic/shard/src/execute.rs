@@ -2,7 +2,6 @@
 
 use std::cell::Cell;
 
-use carousel_cluster::config::Feature;
 use carousel_cluster::planted::{Bug, is_planted};
 use carousel_commands::{
     Exec, KeyAt, LogRoom, Now, execute, execute_with_events, filled_slots, has_foreign_cursor, home_of,
@@ -166,9 +165,6 @@ impl Shard {
             self.admit_database(request.database, write)?;
         }
         self.admit_keys(request.spec, (request.slot, request.database), request.argv)?;
-        if request.spec.is_coordination() {
-            self.config.require(Feature::Coordination)?;
-        }
 
         let taken = if write { self.make_way_for_write(now, request, 1, &room)? } else { 0 };
         let hold = self.execute_admitted(now, request, &[request.slot], out, &|bytes| room(taken + bytes));

@@ -62,7 +62,7 @@ pub(crate) fn offering(cx: &mut Context<'_>) -> (Primary, [FollowerId; 2]) {
     let mut primary = Primary::default();
     primary.choose_followers(cx, SLOT);
     let followers = [0, 1].map(|peer| {
-        primary.open_link(cx.config, cx.slots, peer);
+        primary.open_link(cx.slots, peer);
         let [ToReplica::Offer { slot, attach, .. }] = sent(&mut primary, peer)[..] else {
             panic!("no offer")
         };

@@ -91,7 +91,6 @@ mod queues;
 pub mod read_lease;
 pub mod receipts;
 mod refusal;
-pub mod relocation;
 pub mod replay;
 pub mod replication;
 mod request;
@@ -189,7 +188,6 @@ pub struct Shard {
     feed: feed::Feed,
     cut: feed::cut::Cutting,
     slot_reads: backup::SlotReads,
-    relocated: relocation::AppliedWrites,
     copying: mode_change::Copying,
     checkpoint: Option<Box<checkpoint::CheckpointWalk>>,
     expire_cycle: ExpireCycle,
@@ -245,7 +243,6 @@ impl Shard {
             surveyor: Default::default(),
             index_lag: Default::default(),
             slot_reads: Default::default(),
-            relocated: Default::default(),
             copying: Default::default(),
             feed: Default::default(),
             cut: Default::default(),

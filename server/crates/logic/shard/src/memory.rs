@@ -127,7 +127,7 @@ impl Memory {
             tables.set_tracking(rules.tracking, now.unix_ms);
         }
         tables.set_packing(rules.packing);
-        tables.write_rules.window = rules.window;
+        tables.producer_window = rules.window;
         tables.set_bytes_max(rules.limit_bytes);
         self.note_plan(config);
         let before = std::mem::replace(&mut self.rules, rules);

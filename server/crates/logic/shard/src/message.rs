@@ -160,13 +160,6 @@ pub enum ToReplica {
     Usage(Usage),
     /// To such a replica: what the sender could evict for it.
     Coldness(Coldness),
-    /// Stands for both below peer protocol 6.
-    Growth {
-        /// Net bytes by which committed writes have grown the copies on this link while they had a limit.
-        bytes: i64,
-        /// The sender evicts if it is asked to.
-        can_evict: bool,
-    },
     /// Tests the link, and changes nothing. Acknowledged.
     Check {
         /// The length of the body, which is ignored.
@@ -183,8 +176,6 @@ pub enum Allowance {
     Unlimited,
     /// It has a limit, and waits for the first [`ToReplica::Usage`].
     Unknown,
-    /// Answers [`ToReplica::Growth`]: up to this growth.
-    UpTo(i64),
     /// Answers [`ToReplica::Usage`].
     Budget(Budget),
 }
@@ -305,8 +296,7 @@ impl ToReplica {
             | Self::ProbeReply { .. }
             | Self::Usage(_)
             | Self::Coldness(_)
-            | Self::ReadLease(_)
-            | Self::Growth { .. } => false,
+            | Self::ReadLease(_) => false,
         }
     }
 
@@ -346,10 +336,6 @@ impl ToReplica {
                 put_probe(out, *probe);
                 put_u64s(out, &[*unix_ms]);
             }),
-            Self::Growth { bytes, can_evict } => frame(out, 12, |out| {
-                put_u64s(out, &[bytes.cast_unsigned()]);
-                out.push((*can_evict).into());
-            }),
             Self::Usage(usage) => {
                 frame(out, 13, |out| put_u64s(out, &[usage.grown, usage.evicted].map(i64::cast_unsigned)))
             }
@@ -371,11 +357,6 @@ impl ToReplica {
         }
         if tag == 16 {
             return Some(Self::Check { padding_bytes: body.len() });
-        }
-        if tag == 12 {
-            let bytes = take_u64(&mut body)?.cast_signed();
-            let can_evict = body.try_get_u8().ok()? != 0;
-            return body.is_empty().then_some(Self::Growth { bytes, can_evict });
         }
         if tag == 13 {
             let usage = Usage {
@@ -468,10 +449,6 @@ impl ToPrimary {
             Self::Room(allowance) => frame(out, 69, |out| match allowance {
                 Allowance::Unlimited => out.push(0),
                 Allowance::Unknown => out.push(1),
-                Allowance::UpTo(bytes) => {
-                    out.push(2);
-                    put_u64s(out, &[bytes.cast_unsigned()]);
-                }
                 Allowance::Budget(budget) => {
                     out.push(3);
                     put_u64s(out, &[budget.grow_to, budget.evict_to].map(i64::cast_unsigned));
@@ -538,7 +515,6 @@ impl ToPrimary {
             69 => Self::Room(match body.try_get_u8().ok()? {
                 0 => Allowance::Unlimited,
                 1 => Allowance::Unknown,
-                2 => Allowance::UpTo(take_u64(&mut body)?.cast_signed()),
                 3 => Allowance::Budget(Budget {
                     grow_to: take_u64(&mut body)?.cast_signed(),
                     evict_to: take_u64(&mut body)?.cast_signed(),
@@ -749,7 +725,6 @@ mod tests {
             ToReplica::ProbeReply { slot, probe: PROBE, unix_ms: 77 },
             ToReplica::Freeze { slot, epoch: Epoch(4) },
             ToReplica::Unfreeze { slot, epoch: Epoch(4) },
-            ToReplica::Growth { bytes: -70_000, can_evict: true },
             ToReplica::Usage(Usage { grown: -7, evicted: 9 }),
             ToReplica::Coldness(Coldness::Unknown),
             ToReplica::Coldness(Coldness::Nothing),
@@ -794,7 +769,6 @@ mod tests {
             ToPrimary::Probe { slot, probe: PROBE },
             ToPrimary::Room(Allowance::Unlimited),
             ToPrimary::Room(Allowance::Unknown),
-            ToPrimary::Room(Allowance::UpTo(-5)),
             ToPrimary::Room(Allowance::Budget(Budget {
                 grow_to: -5,
                 evict_to: 6,

@@ -66,9 +66,7 @@ pub fn run_connection_command(
         CommandId::Asking => reply.ok(),
         CommandId::Cluster => cluster::cluster(spec, argv, session, node, reply),
         CommandId::Memory => memory::memory(spec, argv, node, reply),
-        CommandId::Module | CommandId::JsonDebug if !spec.is_later() => {
-            crate::modules::execute(spec, argv, reply)
-        }
+        CommandId::Module | CommandId::JsonDebug => crate::modules::execute(spec, argv, reply),
         CommandId::Object => {
             let _ = subcommand(spec, argv, reply).map(|_| help(reply, OBJECT_HELP));
         }

@@ -1,6 +1,5 @@
 //! `CLIENT QUORUM [W n] [R n]`: one connection's write and read quorums.
 
-use carousel_cluster::config::Feature;
 use carousel_commands::subcommand::syntax_error;
 use carousel_node::NodeView;
 use carousel_node::clients::session::Session;
@@ -33,12 +32,6 @@ pub(super) fn quorum(argv: Argv<'_>, session: &mut Session, node: &NodeView, rep
             return reply
                 .error(&format!("ERR {name} must be DEFAULT or from 1 to the number of copies ({copies})"));
         }
-    }
-    if session.relays()
-        && write.is_some()
-        && let Err(error) = map.state.require(Feature::RelayedQuorum)
-    {
-        return reply.error(&format!("ERR {error}"));
     }
     session.write_quorum = write;
     session.read_quorum = read;

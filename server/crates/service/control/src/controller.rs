@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use carousel_cluster::config::{ConfigCommand, ConfigReply, Feature};
+use carousel_cluster::config::{ConfigCommand, ConfigReply};
 use carousel_cluster::controller::{
     Acks, Action, Condition, Controller, Event, Grant, Leadership, LocalNode, Purpose, RESIGN_PAUSE_NS,
     Renewal, SealReply, Ticket,
@@ -233,13 +233,9 @@ impl Driver {
             }
             Action::Seal { node, epoch, slots } => self.spawn(async move {
                 let slots = slots.iter().map(|range| (range.first, range.last)).collect();
-                let request = match group.state().borrow().supports(Feature::Healing) {
-                    true => NodeRequest::SealWithGap(epoch, slots),
-                    false => NodeRequest::Seal { epoch, slots },
-                };
+                let request = NodeRequest::SealWithGap(epoch, slots);
                 let reply = match ask(&group, node, &request, SEAL_TIMEOUT).await {
                     Ok(NodeReply::SealedWithGap(reply, gap)) => reply.map(|reply| SealReply { gap, ..reply }),
-                    Ok(NodeReply::Sealed(reply)) => reply,
                     _ => None,
                 };
                 Some(Event::Sealed { node, epoch, reply })

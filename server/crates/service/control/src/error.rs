@@ -1,6 +1,6 @@
 //! The error of a request. Each subject has its own enum of reasons, and this one adds the reply's code.
 
-use carousel_cluster::config::{ConfigReply, NeedsUpgrade};
+use carousel_cluster::config::ConfigReply;
 use carousel_raft::ProposeError;
 use carousel_script::SourceError;
 use carousel_settings::SettingsChange;
@@ -49,8 +49,6 @@ pub(crate) enum RequestError {
     Cut(CutError),
     #[error("ERR {0}")]
     Json(serde_json::Error),
-    #[error("ERR {0}")]
-    NeedsUpgrade(#[from] NeedsUpgrade),
     #[error("ERR {0}")]
     Call(#[from] CallError),
     #[error("ERR {0}")]

@@ -20,7 +20,6 @@ mod persistence;
 mod platform;
 mod publish;
 mod pubsub;
-mod relocation;
 mod report;
 mod run;
 mod startup;

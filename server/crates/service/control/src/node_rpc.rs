@@ -5,14 +5,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use carousel_cluster::config::{Feature, PEER_VERSION, SlotRange};
+use carousel_cluster::config::{PEER_VERSION, SlotRange};
 use carousel_cluster::controller::{Acks, Condition, Grant, Renewal, SealReply};
 use carousel_cluster::successor::Gap;
 use carousel_node::health::Problem;
 use carousel_node::liveness::ShardLiveness;
 use carousel_node::metrics::MoveFigures;
 use carousel_node::{NodeView, ShardSender, ToShard, limits};
-use carousel_protocol::{Epoch, NodeId, ShardId, SlotId};
+use carousel_protocol::{Epoch, NodeId, Retired, ShardId, SlotId};
 use carousel_raft::{ConfigGroup, NodeHandler, PeerTarget};
 use carousel_shard::feed::cut::CutAttempt;
 use carousel_shard::replication::progress::Lag;
@@ -22,9 +22,8 @@ use tokio::sync::mpsc;
 
 use crate::controller::Input;
 use crate::healing::witnesses::{LogEnds, Witness};
-use crate::pubsub::Receiver;
+use crate::report::activity::full_bytes;
 use crate::report::activity::{Activity, activity_here};
-use crate::report::activity::{full_bytes, if_present};
 use crate::report::prefixes::sharing;
 use crate::report::usage::{Answer, Question, Usage};
 use crate::tasks::join_all;
@@ -32,19 +31,14 @@ use crate::tasks::join_all;
 /// A question to another node's control thread.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub enum NodeRequest {
-    /// Promise to refuse everything below this epoch for these slots, and report.
-    Seal {
-        /// The epoch.
-        epoch: Epoch,
-        /// Ranges of slots, inclusive.
-        slots: Vec<(SlotId, SlotId)>,
-    },
+    #[doc(hidden)]
+    Retired0(Retired),
     /// How much do you hold?
     Stats,
     /// To the config leader: extend my lease.
     Renew(Renewal),
-    /// Deliver these published messages to your subscribers.
-    Publish(carousel_node::clients::pubsub::Chunk),
+    #[doc(hidden)]
+    Retired3(Retired),
     /// Which version of the cluster's state are your function libraries from?
     FunctionsVersion,
     /// Which is the newest peer protocol that you speak?
@@ -65,7 +59,7 @@ pub enum NodeRequest {
     Usage(Question),
     /// As [`Self::Renew`], from a node that has something to report.
     RenewWith(Renewal, Condition),
-    /// As [`Self::Seal`], and say what your copies may lack.
+    /// Promise to refuse everything below this epoch for these inclusive ranges of slots. Report them, and what your copies may lack.
     SealWithGap(Epoch, Vec<(SlotId, SlotId)>),
     /// What is wrong with you?
     Problems,
@@ -88,8 +82,8 @@ pub enum NodeRequest {
     LastLogEnds,
     /// How fast is your part of the running move?
     MoveFigures,
-    /// Do your part of a relocation.
-    Relocation(crate::relocation::member::Question),
+    #[doc(hidden)]
+    Retired22(Retired),
     /// Do your part of a change of mode.
     ModeChange(crate::mode_change::member::Question),
     /// Note these counts of my subscribers.
@@ -120,15 +114,15 @@ pub enum NodeRequest {
 /// The answer.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub enum NodeReply {
-    /// To [`NodeRequest::Seal`]; `None` if no shard could answer.
-    Sealed(Option<SealReply>),
+    #[doc(hidden)]
+    Retired0(Retired),
     /// To [`NodeRequest::Stats`].
     Stats(NodeStats),
     /// The question came from another version.
     NotUnderstood(String),
     /// To [`NodeRequest::Renew`]; `None` if the lease is refused.
     Granted(Option<Grant>),
-    /// To [`NodeRequest::Publish`] and [`NodeRequest::Subscriptions`]; false if it is refused.
+    /// To   [`NodeRequest::Subscriptions`]; false if it is refused.
     Published(bool),
     /// To [`NodeRequest::FunctionsVersion`].
     FunctionsVersion(u64),
@@ -148,7 +142,7 @@ pub enum NodeReply {
     Cut(Result<Vec<u8>, String>),
     /// To [`NodeRequest::Usage`].
     Usage(Answer),
-    /// To [`NodeRequest::SealWithGap`].
+    /// To [`NodeRequest::SealWithGap`]; `None` if no shard could answer.
     SealedWithGap(Option<SealReply>, Gap),
     /// To [`NodeRequest::Problems`], with the number of primary slots that lack a copy.
     Problems(Vec<Problem>, u32),
@@ -160,8 +154,8 @@ pub enum NodeReply {
     LastLogEnds(Option<LogEnds>),
     /// To [`NodeRequest::MoveFigures`].
     MoveFigures(MoveFigures),
-    /// To [`NodeRequest::Relocation`]; `None` if the node could not do it.
-    Relocation(Option<carousel_shard::relocation::Coordination>),
+    #[doc(hidden)]
+    Retired20(Retired),
     /// To [`NodeRequest::ModeChange`]; `None` if the node could not do it.
     ModeChange(Option<crate::mode_change::member::Answer>),
     /// To [`NodeRequest::Scope`]: yes, or an error reply.
@@ -214,14 +208,11 @@ pub struct NodeStats {
     pub catching_up: bool,
     /// How far the replicas of its primary slots are behind, by their node.
     pub replica_lag: BTreeMap<NodeId, Lag>,
-    /// What `bytes` would be without compression, if any value is compressed. The replies of nodes before peer protocol 10 end before it.
-    #[serde(deserialize_with = "if_present")]
+    /// What `bytes` would be without compression, if any value is compressed.  
     pub(crate) full_bytes: Option<u64>,
-    /// See [`carousel_commands::Tables::keys_to_compress`]. Older nodes' replies lack it too.
-    #[serde(deserialize_with = "if_present")]
+    /// See [`carousel_commands::Tables::keys_to_compress`].  
     pub(crate) keys_to_compress: Option<u64>,
     /// `None` unless `local-reads` is on.
-    #[serde(deserialize_with = "if_present")]
     pub(crate) local_reads: Option<carousel_protocol::admin::LocalReads>,
 }
 
@@ -232,22 +223,13 @@ pub(super) fn node_handler(
     usage: &Arc<Usage>,
     controller: &mpsc::UnboundedSender<Input>,
 ) -> NodeHandler {
-    let shared = Arc::new((
-        view.clone(),
-        shards.to_vec(),
-        usage.clone(),
-        controller.clone(),
-        Receiver::default(),
-        Witness::default(),
-    ));
+    let shared =
+        Arc::new((view.clone(), shards.to_vec(), usage.clone(), controller.clone(), Witness::default()));
     Arc::new(move |from, bytes| {
         let shared = shared.clone();
         Box::pin(async move {
-            let (view, shards, usage, controller, messages, witness) = &*shared;
+            let (view, shards, usage, controller, witness) = &*shared;
             encode(&match postcard::from_bytes(&bytes) {
-                Ok(NodeRequest::Seal { epoch, slots }) => {
-                    NodeReply::Sealed(seal_here(view, shards, epoch, &slots).await)
-                }
                 Ok(NodeRequest::Stats) => NodeReply::Stats(stats_here(view, shards).await),
                 Ok(NodeRequest::Renew(renewal)) => renew(controller, renewal).await,
                 Ok(NodeRequest::RenewWith(renewal, condition)) => {
@@ -261,9 +243,6 @@ pub(super) fn node_handler(
                     NodeReply::Noted
                 }
                 Ok(NodeRequest::MoveFigures) => NodeReply::MoveFigures(view.move_figures()),
-                Ok(NodeRequest::Relocation(question)) => {
-                    NodeReply::Relocation(crate::relocation::member::answer(view, shards, question).await)
-                }
                 Ok(NodeRequest::ModeChange(question)) => {
                     NodeReply::ModeChange(crate::mode_change::member::answer(view, shards, question).await)
                 }
@@ -299,10 +278,6 @@ pub(super) fn node_handler(
                 Ok(NodeRequest::Problems) => {
                     let lacking = view.shards.iter().map(|shard| shard.slots_lacking_copy.get() as u32).sum();
                     let mut problems = view.health.problems.lock().clone();
-                    let map = view.map();
-                    if from != map.me && !map.state.supports(Feature::Outcomes) {
-                        problems.retain(|problem| *problem != Problem::FilesLost);
-                    }
                     let stalled = view.health.stalled_replicas().into_iter();
                     problems.extend(
                         stalled.filter(|node| !view.liveness.is_peer_busy(*node)).map(Problem::LinkStalled),
@@ -314,9 +289,6 @@ pub(super) fn node_handler(
                 }
                 Ok(NodeRequest::Subscriptions(update)) => {
                     NodeReply::Published(view.pubsub.apply_update(from, update))
-                }
-                Ok(NodeRequest::Publish(chunk)) => {
-                    NodeReply::Published(messages.receive(view, from, chunk).await)
                 }
                 Ok(NodeRequest::FunctionsVersion) => {
                     NodeReply::FunctionsVersion(view.scripts.state_version())

@@ -13,7 +13,7 @@ use carousel_peer::dial::Dialer;
 
 use carousel_peer::secret::Secret;
 use carousel_protocol::{Incarnation, NodeId};
-use carousel_raft::{ConfigGroup, GroupOptions};
+use carousel_raft::{ConfigGroup, GroupOptions, StoredState};
 use carousel_runtime::cadence::next_tick;
 use carousel_settings::{LogLevel, SettingsError};
 use carousel_shard::ShardOptions;
@@ -38,6 +38,7 @@ use crate::report::usage::Usage;
 use crate::startup::activate::FoundOnDisk;
 use crate::startup::identity::Identity;
 use crate::startup::loading::{fill_shards, read_disk};
+use crate::startup::migrate::{Migration, Outcome};
 use crate::stop_signals::{StopSignals, outlive_others};
 use crate::tasks::spawn;
 
@@ -92,8 +93,6 @@ pub(super) struct Control {
     pub(super) usage: Arc<Usage>,
     /// Held by whoever makes nodes members: one at a time, as they share the node's reservations.
     pub(super) joining: tokio::sync::Mutex<()>,
-    /// Held while this node drives a change of mode.
-    pub(super) relocating: tokio::sync::Mutex<()>,
     /// Whether the node waits to become a member, as what it is now. Held while its settings change.
     pub(super) reserved: tokio::sync::Mutex<Option<Reserved>>,
     /// What is on disk is that of a member, whatever the config group says by now.
@@ -167,16 +166,30 @@ async fn run_until_stopped(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDi
     let is_directory_new = dir.previous_run().is_none();
     let host = host_to_register(&view.settings());
     repair::allow_config_repair(&dir);
-    // An error comes again when the group is opened, and is handled there.
-    let stored = match dir.was_members() {
-        true => carousel_raft::stored_state(&dir.config_dir()).await.ok(),
-        false => None,
+    let announce = Some(peer_address_to_offer(&view.settings(), host.as_deref()));
+    let settings = view.settings();
+    let client_sockets =
+        settings.listen_on().iter().map(|bound| (bound.ip, settings.client_port()).into()).collect();
+    let group_options = GroupOptions {
+        announce,
+        client_sockets,
+        secret,
+        tls: view.tls.clone(),
+        ..GroupOptions::new(dir.config_dir(), me)
     };
-    if let Some(state) = &stored {
-        apply_before_load(&view, state);
+    let mut stored = stored_state(&dir).await;
+    if let Some(outdated) = stored.as_ref().and_then(StoredState::outdated) {
+        let migration =
+            Migration { view: &view, stored: outdated, options: group_options.clone(), peers: &peers };
+        if Box::pin(migration.run(&mut mailbox, &mut signals)).await? == Outcome::ToldToStop {
+            return Ok(None);
+        }
+        stored = stored_state(&dir).await;
     }
-    let own_compression = compression::decide_before_load(&view, stored.as_deref());
-    drop(stored);
+    if let Some(stored) = stored {
+        apply_before_load(&view, &stored.committed);
+    }
+    compression::decide_before_load(&view);
     for shard in &mut options {
         shard.packing = view.settings().packing();
         shard.memory_bytes_max = Some(view.settings().maxmemory as usize).filter(|bytes| *bytes > 0);
@@ -190,17 +203,6 @@ async fn run_until_stopped(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDi
         return loaded.map(|_| None);
     }
     let stop = Arc::new(Notify::new());
-    let announce = Some(peer_address_to_offer(&view.settings(), host.as_deref()));
-    let settings = view.settings();
-    let client_sockets =
-        settings.listen_on().iter().map(|bound| (bound.ip, settings.client_port()).into()).collect();
-    let group_options = GroupOptions {
-        announce,
-        client_sockets,
-        secret,
-        tls: view.tls.clone(),
-        ..GroupOptions::new(dir.config_dir(), me)
-    };
     let (to_controller, inputs) = mpsc::unbounded_channel();
     let usage = Usage::new(&view, &shards);
     let group =
@@ -267,7 +269,6 @@ async fn run_until_stopped(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDi
         group: group.clone(),
         stop,
         joining: tokio::sync::Mutex::new(()),
-        relocating: tokio::sync::Mutex::new(()),
         reserved: tokio::sync::Mutex::new(None),
         was_member,
         host: host.map(OnceLock::from).unwrap_or_default(),
@@ -281,7 +282,7 @@ async fn run_until_stopped(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDi
     spawn(control.clone().watch_problems());
     spawn(control.clone().scrub());
     spawn(control.clone().follow_scope());
-    spawn(control.clone().propose_compression(own_compression));
+    spawn(control.clone().propose_compression());
     spawn(control.clone().propose_local_reads());
     spawn(compression::watch_remaining_values(control.view.clone()));
     spawn(control.clone().offer_password());
@@ -290,11 +291,9 @@ async fn run_until_stopped(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDi
     spawn(control.clone().refill_when_stuck());
     spawn(control.usage.clone().run());
     spawn(control.clone().merge_indexes_when_member());
-    spawn(control.clone().open_abandoned_databases());
     spawn(control.clone().share_prefix_uses());
     spawn(crate::mode_change::drive(control.clone()));
     spawn(crate::mode_change::end_long_pauses(control.clone()));
-    spawn(crate::relocation::end_abandoned(control.clone()));
     spawn(crate::listen::service_ports::publish(control.clone()));
     spawn(control.clone().note_own_address());
     spawn(crate::startup::hash_seed::keep_hash_seed(control.clone()));
@@ -367,6 +366,14 @@ async fn run_until_stopped(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDi
     control.entrances.lock().await.close_to_peers().await;
     group.shutdown().await;
     Ok(Some(found))
+}
+
+/// What a member's config database has. An error comes again when the group is opened, and is handled there.
+async fn stored_state(dir: &DataDir<DiskStorage>) -> Option<StoredState> {
+    if !dir.was_members() {
+        return None;
+    }
+    carousel_raft::stored_state(&dir.config_dir()).await.ok()
 }
 
 /// Gives the shards their dialer. They open no link before that.

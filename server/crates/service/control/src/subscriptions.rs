@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use carousel_cluster::config::{ClusterState, Feature};
+use carousel_cluster::config::ClusterState;
 use carousel_node::NodeView;
 use carousel_node::clients::pubsub::Progress;
 use carousel_protocol::NodeId;
@@ -17,12 +17,12 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// How often a node with subscribers checks that the other one still knows them. A restart of that node also causes a check.
 const CHECK_PAUSE: Duration = Duration::from_secs(5);
 
-/// Whether all nodes know updates, and some port stands for the whole cluster.
+/// Whether some port stands for the whole cluster.
 pub(super) fn is_needed(state: &ClusterState) -> bool {
     let relays = |node: &NodeId| {
         [false, true].into_iter().any(|is_tls| state.service_ports_of(*node, is_tls).proxy != 0)
     };
-    state.supports(Feature::OneServer) && state.members.keys().any(relays)
+    state.members.keys().any(relays)
 }
 
 /// Updates one member.

@@ -4,7 +4,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use carousel_cluster::config::{ClusterState, Feature, Users};
+use carousel_cluster::config::{ClusterState, Users};
 use carousel_settings::scope::{
     COMPRESS_VALUES, LIST_COMPRESS_DEPTH, LOCAL_READS, REQUIREPASS, SERVER_SCOPE,
 };
@@ -115,12 +115,8 @@ impl NodeView {
     /// Whether a `CONFIG SET` has a part that applies to all nodes, on whichever port it arrives.
     pub fn needs_cluster_for(&self, change: &SettingsChange) -> bool {
         let map = self.map();
-        // Older versions accept `list-compress-depth`, so beside them it is a setting of each node.
-        let is_depth_shared =
-            change.value_of(LIST_COMPRESS_DEPTH).is_some() && map.state.supports(Feature::Compression);
-        let is_always_shared =
-            [COMPRESS_VALUES, LOCAL_READS].iter().any(|name| change.value_of(name).is_some());
-        if map.joined() && (is_always_shared || is_depth_shared) {
+        let always_shared = [COMPRESS_VALUES, LIST_COMPRESS_DEPTH, LOCAL_READS];
+        if map.joined() && always_shared.iter().any(|name| change.value_of(name).is_some()) {
             return true;
         }
         match self.scope.is_cluster() {

@@ -25,8 +25,6 @@ pub enum ModeWork {
     Send(Round),
     /// Wait until all replicas of these slots have what their primaries have now.
     AwaitReplicas(Box<SlotMask>),
-    /// Copy or sweep the keys of this state's relocation.
-    Relocate(Arc<ClusterState>),
 }
 
 /// Gets the answers to the steps, if there are any. An error is the text of a reply.

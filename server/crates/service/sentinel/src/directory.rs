@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use carousel_cluster::config::{Feature, ServicePorts};
+use carousel_cluster::config::ServicePorts;
 use carousel_control::service_ports::service_ports;
 use carousel_node::{MapView, NodeView, Unfit};
 use carousel_protocol::NodeId;
@@ -41,9 +41,6 @@ impl Directory {
     /// Why no master can be named yet.
     pub(super) fn refusal(&self) -> Option<String> {
         let state = &self.map.state;
-        if let Err(error) = state.require(Feature::Sentinel) {
-            return Some(format!("ERR {error}"));
-        }
         let has_port = |node: &NodeId| state.service_ports_of(*node, self.is_tls).proxy != 0;
         let lacks_port =
             self.map.joined() && self.own_proxy_port() == 0 && !state.members.keys().any(has_port);
@@ -82,7 +79,7 @@ impl Directory {
         let endpoint = |&node: &NodeId| {
             let port = state
                 .replica_port_of(node, self.is_tls)
-                .filter(|_| node != master.node && state.supports(Feature::Relay) && state.is_active(node))?;
+                .filter(|_| node != master.node && state.is_active(node))?;
             Some(Endpoint { port, ..self.endpoint(node, |ports| ports.proxy) })
                 .filter(|replica| !replica.is_down)
         };

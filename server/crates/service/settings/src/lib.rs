@@ -190,8 +190,6 @@ with_blank! {
         pub local_reads: bool,
         /// Whether values are compressed.
         pub compress_values: bool,
-        /// `list-compress-depth` has no effect yet, because a member of the cluster runs an older version.
-        pub is_list_depth_postponed: bool,
         /// Up to where collections but lists are packed; see [`Self::packing`].
         pub packing: Packing,
         /// What streams remember of idempotent producers, as it was set.
@@ -418,17 +416,8 @@ impl Settings {
 
     /// Up to where collections are packed, and which values are compressed.
     pub fn packing(&self) -> Packing {
-        let packing = Packing {
-            compression: self.compression(),
-            list_compress_depth: self.list_depth_in_force(),
-            ..self.packing
-        };
+        let packing = Packing { compression: self.compression(), ..self.packing };
         packing.with_list_size(self.list_max_listpack_size).within_bounds()
-    }
-
-    /// `list-compress-depth`, or 0 while it is postponed.
-    pub fn list_depth_in_force(&self) -> usize {
-        if self.is_list_depth_postponed { 0 } else { self.packing.list_compress_depth }
     }
 
     /// The setting whose change from `before` ends the compression of some values, or of some parts of lists.
@@ -471,7 +460,7 @@ impl Settings {
         !self.listens_as(before)
             || self.appendonly != before.appendonly
             || self.compress_values != before.compress_values
-            || self.list_depth_in_force() != before.list_depth_in_force()
+            || self.packing.list_compress_depth != before.packing.list_compress_depth
             || before.syncs_every_write() && !self.syncs_every_write()
     }
 

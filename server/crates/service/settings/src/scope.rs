@@ -64,13 +64,10 @@ mod tests {
     }
 
     #[test]
-    fn every_depth_of_redis_is_accepted_and_a_postponed_one_has_no_effect() {
+    fn every_depth_of_redis_is_accepted() {
         let mut deep = settings("no", "2147483647");
         assert_eq!(deep.packing().list_compress_depth, 128);
         assert!(deep.takes_work_after(&Settings::default()));
         assert!(["-1", "2147483648"].iter().all(|depth| deep.set_live(LIST_COMPRESS_DEPTH, depth).is_err()));
-        deep.is_list_depth_postponed = true;
-        assert_eq!(deep.packing().list_compress_depth, 0);
-        assert!(!deep.takes_work_after(&Settings::default()));
     }
 }

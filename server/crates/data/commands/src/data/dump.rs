@@ -1,6 +1,5 @@
 //! `DUMP` and `RESTORE`: values in Redis' own form.
 
-use carousel_protocol::feature::Feature;
 use carousel_protocol::resp::Argv;
 use carousel_store::rdb::{LoadError, Part, StreamSavePosition};
 use carousel_store::{HashRef, KeyHasher, Scratch, SortedSet, Value, rdb};
@@ -188,12 +187,6 @@ pub(super) fn restore(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     if !restored.are_items_distinct(exec.tables.hasher()) {
         return Err(BAD_DATA);
     }
-    if restored.is_extension {
-        exec.tables.write_rules.require(Feature::Extensions)?;
-    }
-    if restored.has_stream_extras {
-        exec.tables.write_rules.require(Feature::QueueCommands)?;
-    }
     let is_due = expire_at_ms.is_some_and(|at_ms| at_ms <= exec.now.unix_ms);
     if !is_due {
         exec.room.reserve(restored.effects.len())?;
@@ -226,8 +219,6 @@ struct Restored {
     effects: Vec<u8>,
     /// How many items that must be distinct they name: fields or members.
     distinct: usize,
-    is_extension: bool,
-    has_stream_extras: bool,
 }
 
 impl Restored {
@@ -247,7 +238,6 @@ impl Restored {
             stream: StreamEffects::default(),
             kind: None,
             before: 0,
-            is_extension: false,
             count: 0,
         };
         let expiry = Effect::Expire { key, expire_at_ms };
@@ -272,12 +262,7 @@ impl Restored {
             expiry.encode(&mut making.effects);
         }
         let distinct = if making.kind == Some(Kind::List) { 0 } else { making.count };
-        Ok(Self {
-            effects: making.effects,
-            is_extension: making.is_extension,
-            has_stream_extras: making.stream.has_extras,
-            distinct: usize::try_from(distinct).expect("they are in memory"),
-        })
+        Ok(Self { effects: making.effects, distinct: usize::try_from(distinct).expect("they are in memory") })
     }
 
     /// Whether no field or member is named twice.
@@ -325,7 +310,6 @@ struct Making<'a> {
     kind: Option<Kind>,
     /// How many parts there were before those of `items`.
     before: u64,
-    is_extension: bool,
     /// How many parts there were.
     count: u64,
 }
@@ -338,7 +322,6 @@ impl Making<'_> {
                 return Ok(());
             }
             Part::Extension(value) => {
-                self.is_extension = true;
                 Effect::Store { key: self.key, packed: &value.packed(), expire_at_ms: None }
                     .encode(&mut self.effects);
                 return self.check_length();

@@ -338,10 +338,6 @@ pub(crate) fn finish(exec: &mut Exec<'_>, start: usize, outcome: Outcome) {
 
 #[inline]
 fn dispatch(spec: &'static CommandSpec, exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
-    // The client's node has checked this too, but not for the commands inside a `CO.EXEC`.
-    if let Some(feature) = spec.feature_for(argv) {
-        exec.tables.write_rules.require(feature)?;
-    }
     match spec.id {
         CommandId::Get => string::get(exec, argv),
         CommandId::Set => string::set(exec, argv),

@@ -4,7 +4,6 @@ use std::borrow::Cow;
 
 use carousel_extensions::{Call, Held, ValueType, Write};
 use carousel_protocol::command_table::{CommandSpec, Flags};
-use carousel_protocol::feature::Feature;
 use carousel_protocol::resp::Argv;
 use carousel_store::Extension;
 
@@ -27,9 +26,6 @@ pub(super) fn execute(
 ) -> Outcome {
     let kind = of_type.names().kind;
     let writes = spec.flags.contains(Flags::WRITE);
-    if writes {
-        exec.tables.write_rules.require(Feature::Extensions)?;
-    }
     let first_key = spec.key_indices(argv).next().map(|index| argv.get(index));
     if let Some(key) = first_key.filter(|_| writes) {
         exec.tables.prepare_change(exec.at(key), key);

@@ -20,8 +20,6 @@
 //! 15 forget        len ids
 //! 16 no producers
 //! ```
-//!
-//! Kinds from 12 on need peer protocol 9.
 
 use carousel_protocol::varint::{VARINT_BYTES_MAX, put_varint};
 use carousel_store::{

@@ -98,8 +98,6 @@ pub struct CoordinationWork {
     pub loss_epoch: u64,
     /// For databases that have changed their mode, a revision above all that they had in other slots.
     pub revision_floors: BTreeMap<u16, u64>,
-    /// The cluster has nodes that would not find a session whose id names another slot than its own.
-    pub pins_sessions: bool,
     /// The bytes of all events that were added to histories here. The shard bounds their total.
     pub event_bytes: u64,
 }

@@ -19,4 +19,3 @@ pub(crate) mod slot_set;
 pub(crate) mod stream_pieces;
 pub(crate) mod tables;
 mod volatile;
-mod write_rules;

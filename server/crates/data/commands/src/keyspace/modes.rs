@@ -35,12 +35,6 @@ impl Modes {
         Self { listed: unsharded, spans_slots: true, ..Self::default() }
     }
 
-    /// The modes for copies of keys in a cluster whose older nodes allow only sharded databases in transactions.
-    #[must_use]
-    pub fn for_copies(&self) -> Self {
-        Self::new(self.listed.iter().map(|database| database.plain()).collect(), Vec::new())
-    }
-
     /// Freezes the same databases as `other`.
     pub(super) fn freeze_like(&mut self, other: &Self) {
         self.frozen.clone_from(&other.frozen);

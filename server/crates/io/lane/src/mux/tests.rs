@@ -3,7 +3,7 @@ use fastrand::Rng;
 use super::*;
 
 fn pair(links: u16) -> ([Mux; 2], Vec<LinkNumber>) {
-    let mut ends = [Side::Dialler, Side::Listener].map(|side| Mux::new(Framing::Shared, side));
+    let mut ends = [Side::Dialler, Side::Listener].map(Mux::new);
     let links = (0..links).map(|shard| ends[0].open(ShardId(shard), ShardId(shard))).collect();
     settle(&mut ends);
     (ends, links)
@@ -75,19 +75,6 @@ fn frames_against_the_protocol_are_errors() {
         bytes.extend_from_slice(&vec![0; WINDOW_BYTES + 1]);
         assert_eq!(pair(1).0[side].receive(&bytes, &mut drop), Err(violation));
     }
-}
-
-#[test]
-fn a_single_link_has_no_frames_and_stops_reading_when_it_is_full() {
-    let mut end = Mux::new(Framing::Single, Side::Listener);
-    let mut out = Vec::new();
-    let link = end.open(ShardId(0), ShardId(1));
-    end.receive(&vec![7; WINDOW_BYTES], &mut drop).unwrap();
-    assert!(!end.wants_input());
-    assert!(take(&mut end, link).bytes.len() == WINDOW_BYTES && end.wants_input());
-    end.send(link, &mut b"ack".into());
-    end.transmit(&mut out, &mut Vec::new());
-    assert_eq!(out, b"ack");
 }
 
 /// The shards' state machines, and the simulator, assume no more of a link than this.

@@ -248,7 +248,7 @@ async fn a_link_is_handed_on_with_every_byte_after_its_handshake() {
         has_secret: false,
     };
     let mut stream = TcpStream::connect(server.address).await.unwrap();
-    introduce(&mut stream, &Hello::ShardLink(hello.clone()), &Guard::new(None)).await.unwrap();
+    introduce(&mut stream, &Hello::Lane(hello.clone()), &Guard::new(None)).await.unwrap();
     stream.write_all(b"records").await.unwrap();
     let links = server.links;
     let talk = tokio::task::spawn_blocking(move || {

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use carousel_cluster::config::{ConfigCommand, PEER_VERSION};
+use carousel_cluster::config::ConfigCommand;
 use carousel_protocol::Incarnation;
 
 use super::harness::*;
@@ -91,15 +91,10 @@ async fn a_silent_member_is_given_the_time_between_its_pings() {
 }
 
 #[tokio::test]
-async fn learners_keep_their_leader_with_one_heartbeat_a_second_once_all_nodes_expect_that() {
+async fn learners_keep_their_leader_with_one_heartbeat_a_second() {
     let (places, nodes) = cluster_with_idle_nodes(NODES).await;
     let learner = learners(&places, &nodes)[0];
     let leader = &places[leader_among(&places, &nodes).await];
-    places[learner].take_calls(leader);
-    tokio::time::sleep(Duration::from_secs(1)).await;
-    assert!(places[learner].take_calls(leader).heartbeats > 0, "a learner of an older version needs them");
-
-    nodes[0].propose(ConfigCommand::RaisePeerVersion(PEER_VERSION)).await;
     until_all_have_the_log(&nodes).await;
     let known = nodes[learner].group.leader_watch();
     let began = Instant::now();

@@ -12,7 +12,7 @@ use super::failover::{self, update_health};
 use super::map_edit::{MapEdit, outstanding};
 use super::{
     ChangeOutcome, ClusterState, ConfigCommand, ConfigReply, Member, MemberSpec, MemberStatus, PlanState,
-    SlotChange, host_port, membership, quorums, shard_ports,
+    SlotChange, host_port, membership, migrate, quorums, shard_ports,
 };
 use crate::limits::{REPLICAS_MAX, SHARDS_MAX};
 
@@ -90,7 +90,7 @@ pub fn apply(state: &mut ClusterState, command: &ConfigCommand) -> ConfigReply {
             state.users.founders = state.members.keys().copied().collect();
             state.hash_seed = Some(*hash_seed);
             state.raise_peer_version(*peer_version);
-            if state.supports(super::Feature::Timelines) {
+            if migrate::has_timelines(state) {
                 state.former_ids = slots.iter().map(SlotRun::primary).collect();
             }
         }),
@@ -260,7 +260,7 @@ fn register(
     member.incarnation = member.incarnation.next();
     member.spec = spec.clone();
     let incarnation = member.incarnation;
-    if state.supports(super::Feature::Timelines) {
+    if migrate::has_timelines(state) {
         state.timelines.begin(state.last_epoch.next(), spec.process, &state.slots);
     }
     state.health.entry(spec.id).and_modify(failover::Health::restart);

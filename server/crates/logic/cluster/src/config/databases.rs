@@ -1,7 +1,6 @@
 //! Which databases are unsharded or partly sharded.
 //!
-//! A [`ModeChange`] changes modes. Peer protocol 7 has a [`Relocation`] instead. Below that, only an empty database may change: the
-//! proposer closes it, has every member count its keys, and sets the mode if nothing else in the state has changed meanwhile.
+//! A [`ModeChange`] changes modes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,8 +10,8 @@ use carousel_protocol::{Database, NodeId, ShardId, SlotId};
 use serde::{Deserialize, Serialize};
 
 use super::ClusterState;
+use super::migrate::{Relocation, RelocationChange};
 use super::mode_change::{ChangeEntry, ChangeStage, ModeChange};
-use super::relocation::{ANOTHER_CHANGE, Relocation, RelocationChange, RelocationStage, WantedModes};
 
 /// The modes of all databases, by number.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -26,19 +25,32 @@ pub struct DatabaseModes {
     pub rule_switches: u64,
     /// The running change of modes.
     pub change: Option<ModeChange>,
-    /// The databases that take no writes, because their mode is being changed as older nodes do it.
-    pub closed: BTreeSet<u16>,
+    /// The databases that an [old change](super::migrate) has closed.
+    pub(super) closed: BTreeSet<u16>,
     /// The version of the state at which the last change of any kind began.
     pub closed_at: u64,
     /// The change that has closed them.
-    pub relocation: Option<Relocation>,
+    pub(super) relocation: Option<Relocation>,
     /// The client ports stand for the whole cluster, as proxy ports do.
     pub is_standalone: bool,
     /// For databases that have changed their mode, a revision above all that they had before.
     pub revision_floors: BTreeMap<u16, u64>,
 }
 
-/// A step of a change of modes.
+/// The modes that an operator asks for.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct WantedModes {
+    /// The databases that change.
+    pub numbers: BTreeSet<u16>,
+    /// Their new mode.
+    pub is_unsharded: bool,
+    /// The slots that some of them must get. A standby needs those of its source.
+    pub homes: BTreeMap<u16, SlotId>,
+    /// Whether the cluster becomes standalone. `None` leaves that as it is.
+    pub is_standalone: Option<bool>,
+}
+
+/// A step of a change of modes. Only old logs have those before `Online`: see [`super::migrate`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum DatabaseChange {
     /// Stops the writes to these databases.
@@ -62,6 +74,8 @@ pub enum DatabaseChange {
     Advance(u64, RelocationChange),
     /// A step of a [`ModeChange`].
     Online(ChangeEntry),
+    /// Ends a change that one of the old steps has begun.
+    EndOldChange,
 }
 
 impl DatabaseModes {
@@ -119,15 +133,15 @@ impl DatabaseModes {
         change.is_some_and(|change| change.is_followed || self.split_of(number).is_some())
     }
 
-    /// Whether every database is sharded and open.
+    /// Whether every database is sharded, and stays so.
     #[inline]
     pub fn is_default(&self) -> bool {
-        self.homes.is_empty() && self.closed.is_empty() && self.change.is_none()
+        self.homes.is_empty() && self.change.is_none()
     }
 
     /// Whether a change of modes is under way.
     pub fn is_changing(&self) -> bool {
-        self.change.is_some() || self.relocation.is_some() || !self.closed.is_empty()
+        self.change.is_some() || self.has_old_change()
     }
 
     /// A number that changes when a change of modes begins, and when it ends. It is 0 before the first.
@@ -137,63 +151,41 @@ impl DatabaseModes {
 
     /// Whether a request that names its database so may begin now.
     pub fn is_open_as(&self, database: Database) -> bool {
-        self.route(database) == database
-            && !self.closed.contains(&database.get())
-            && !self.is_paused(database.get())
-    }
-
-    /// The stage of the running relocation.
-    pub fn stage(&self) -> Option<RelocationStage> {
-        self.relocation.as_ref().map(|relocation| relocation.stage)
+        self.route(database) == database && !self.is_paused(database.get())
     }
 
     /// Whether shards let nothing change the keys of a database.
     #[inline]
     pub fn is_frozen(&self, number: u16) -> bool {
-        match &self.change {
-            Some(change) => change.stage == ChangeStage::Frozen && self.split_of(number).is_some(),
-            None => self.closed.contains(&number) && self.stage() != Some(RelocationStage::Draining),
-        }
+        self.change.as_ref().is_some_and(|change| change.stage == ChangeStage::Frozen)
+            && self.split_of(number).is_some()
     }
 }
 
 impl ClusterState {
+    /// The slots that the databases would get if a change began now.
+    pub fn homes_for(&self, wanted: &WantedModes) -> BTreeMap<u16, SlotId> {
+        if !wanted.is_unsharded {
+            return BTreeMap::new();
+        }
+        let mut homes = wanted.homes.clone();
+        homes.retain(|number, _| wanted.numbers.contains(number));
+        let others: Vec<_> =
+            wanted.numbers.iter().copied().filter(|number| !homes.contains_key(number)).collect();
+        let slots = self.new_homes(others.len());
+        homes.extend(others.into_iter().zip(slots));
+        homes
+    }
+
     pub(super) fn change_databases(
         &mut self,
         change: &DatabaseChange,
         version_before: u64,
     ) -> Result<(), String> {
-        let modes = &mut self.databases;
-        match *change {
-            DatabaseChange::Online(ref entry) => self.apply_to_mode_change(entry)?,
-            DatabaseChange::Begin(coordinator, ref wanted) => self.begin_relocation(coordinator, wanted)?,
-            DatabaseChange::Advance(id, ref change) => self.advance_relocation(id, change)?,
-            _ if modes.relocation.is_some() || modes.change.is_some() => return Err(ANOTHER_CHANGE.into()),
-            DatabaseChange::Close(_) if !modes.closed.is_empty() => return Err(ANOTHER_CHANGE.into()),
-            DatabaseChange::Close(ref numbers) => {
-                modes.closed = numbers.clone();
-                modes.closed_at = self.version;
-            }
-            DatabaseChange::Open(closed_at) if closed_at == modes.closed_at => modes.closed.clear(),
-            DatabaseChange::Open(_) => {}
-            DatabaseChange::Set { closed_at, expected_version, is_unsharded, ref homes } => {
-                if (closed_at, expected_version) != (modes.closed_at, version_before)
-                    || modes.closed.is_empty()
-                {
-                    return Err("the cluster has changed meanwhile: try again when no slots move".into());
-                }
-                let mut numbers = std::mem::take(&mut modes.closed);
-                if is_unsharded {
-                    modes.homes.extend(homes.iter().filter(|(number, _)| numbers.contains(number)));
-                    numbers.retain(|number| !modes.homes.contains_key(number));
-                    let homes = self.new_homes(numbers.len());
-                    self.databases.homes.extend(numbers.into_iter().zip(homes));
-                } else {
-                    modes.homes.retain(|number, _| !numbers.contains(number));
-                }
-            }
+        match change {
+            DatabaseChange::Online(entry) => self.apply_to_mode_change(entry),
+            old => self.apply_to_old_change(old, version_before),
         }
-        Ok(())
     }
 
     /// Gives the first `count` databases of a new cluster their homes. Their revisions will be above `revision`.

@@ -61,9 +61,7 @@ pub fn events_between(old: &ClusterState, new: &ClusterState) -> Vec<ClusterEven
     }
     if old.cluster_id.is_some() && old.peer_version() != new.peer_version() {
         let version = new.peer_version();
-        events.push(ClusterEvent::Notice(format!(
-            "all nodes are upgraded: the cluster now uses peer protocol {version}"
-        )));
+        events.push(ClusterEvent::Notice(format!("the cluster now uses peer protocol {version}")));
     }
     events
 }

@@ -333,6 +333,6 @@ mod tests {
         apply(&mut state, &ConfigCommand::ChangeSlots { changes, epoch: Some(epoch) });
         assert_eq!(state.slots.run_of(slot(0)).unwrap().primary(), node(2));
         let bytes = postcard::to_stdvec(&state).unwrap();
-        assert_eq!(ClusterState::decode_format_1(&bytes).unwrap().0, state);
+        assert_eq!(crate::config::migrate::decode_snapshot(1, &bytes).unwrap().0, state);
     }
 }

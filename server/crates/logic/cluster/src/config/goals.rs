@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use carousel_protocol::prefixes::Rule;
 use serde::{Deserialize, Serialize};
 
+use super::WantedModes;
 use super::mode_change::{ChangeEntry, ChangeOptions, ModeChange};
-use super::relocation::WantedModes;
 use super::{ClusterState, DatabaseModes};
 
 /// What one change is to reach.
@@ -49,7 +49,7 @@ impl DatabaseModes {
 }
 
 impl Goal {
-    /// The entry that begins the change. Nodes of version 0.4.0 know it unless it has prefixes.
+    /// The entry that begins the change.  
     pub fn entry(&self, modes: &DatabaseModes, options: ChangeOptions) -> ChangeEntry {
         let has_prefixes =
             |(number, rule): (_, &Rule)| modes.rules.contains_key(number) || !rule.prefixes().is_empty();

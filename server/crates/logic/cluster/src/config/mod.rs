@@ -12,10 +12,9 @@ mod indexes;
 mod libraries;
 mod map_edit;
 mod membership;
+pub mod migrate;
 mod mode_change;
-mod old_formats;
 mod quorums;
-mod relocation;
 mod sentinel;
 mod settings;
 mod shard_ports;
@@ -30,7 +29,7 @@ mod version;
 mod wide_scripts;
 
 pub use apply::apply;
-pub use databases::{DatabaseChange, DatabaseModes};
+pub use databases::{DatabaseChange, DatabaseModes, WantedModes};
 pub use events::{ClusterEvent, events_between};
 pub use failover::{Health, LEASE_MS_DEFAULT, MemberStatus, host_port};
 pub use goals::{Course, Goal};
@@ -38,10 +37,10 @@ pub use indexes::{IndexChange, Indexes};
 pub use libraries::{IfExists, Libraries, LibraryChange, StoredFunction, StoredLibrary};
 pub use membership::{MemberChange, StoppedPlan};
 pub use mode_change::{
-    ChangeEntry, ChangeOptions, ChangeProgress, ChangeStage, ModeChange, NO_CHANGE, Transition,
+    CHANGE_DISTURBED, ChangeEntry, ChangeOptions, ChangeProgress, ChangeStage, ModeChange, NO_CHANGE,
+    Transition,
 };
 pub use quorums::{QuorumChange, Quorums};
-pub use relocation::{RELOCATION_DISTURBED, Relocation, RelocationChange, RelocationStage, WantedModes};
 pub use sentinel::ServicePorts;
 pub use settings::{SettingEdits, StoredSetting};
 pub use shard_ports::ShardPorts;
@@ -51,5 +50,5 @@ pub use state::{
 };
 pub use timelines::Timelines;
 pub use users::{StoredUser, UserChange, UserEdits, Users};
-pub use version::{Feature, NeedsUpgrade, PEER_VERSION, PEER_VERSION_MIN};
+pub use version::{PEER_VERSION, PEER_VERSION_MIN};
 pub use wide_scripts::{WIDE_SCRIPTS_MAX, WideScripts};

@@ -10,13 +10,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use carousel_protocol::mode_change::{ChangeLayout, ChangeStatus, Split};
 use carousel_protocol::prefixes::{DatabaseRules, Division, Divisions, Rule, Rules};
-use carousel_protocol::{Database, Epoch, SlotId};
+use carousel_protocol::{Database, Epoch, NodeId, SlotId};
 use serde::{Deserialize, Serialize};
 
-use super::relocation::{ANOTHER_CHANGE, RELOCATION_DISTURBED, WantedModes};
-use super::{ClusterState, Course, DatabaseModes};
+use super::{ClusterState, Course, DatabaseModes, MemberStatus, WantedModes};
 use crate::planted::{Bug, is_planted};
 
+/// Why an attempt cannot go on. Its copies may be incomplete.
+pub const CHANGE_DISTURBED: &str = "a node has failed or slots have moved meanwhile";
+pub(super) const ANOTHER_CHANGE: &str = "another database is changing its mode: try again in a moment";
 const OVERTAKEN: &str = "the change of mode has gone on meanwhile";
 /// Why a cancel is refused.
 pub const NO_CHANGE: &str = "no database is changing its mode";
@@ -171,7 +173,7 @@ pub enum Transition {
 
 impl ModeChange {
     /// A change that has not moved anything yet.
-    fn new(layout: ChangeLayout, modes: &DatabaseModes, version: u64) -> Self {
+    pub(super) fn new(layout: ChangeLayout, modes: &DatabaseModes, version: u64) -> Self {
         Self {
             layout,
             rules: BTreeMap::new(),
@@ -342,6 +344,18 @@ impl ClusterState {
         }
     }
 
+    /// A member that may lead no slot, because it has failed or is unfit.
+    pub fn member_on_standby(&self) -> Option<NodeId> {
+        self.members.keys().copied().find(|node| self.health_of(*node).status == MemberStatus::Standby)
+    }
+
+    /// A lone node's state, in which connections hold back the requests in all databases.
+    pub fn lone_and_paused() -> Self {
+        let mut state = Self::default();
+        state.pause_standby(0).expect("no change is running");
+        state
+    }
+
     /// Whether the present piece can no longer be switched, because a slot may have changed its primary since its copy began.
     pub fn is_piece_disturbed(&self) -> bool {
         self.databases.change.as_ref().is_some_and(|change| {
@@ -444,7 +458,7 @@ impl ClusterState {
             (_, Transition::Pause { .. } | Transition::Freeze | Transition::Switch { .. })
                 if is_disturbed =>
             {
-                return Err(RELOCATION_DISTURBED.into());
+                return Err(CHANGE_DISTURBED.into());
             }
             (Copying, &Transition::Pause { limit_ms }) => {
                 change.pause_ms = limit_ms;

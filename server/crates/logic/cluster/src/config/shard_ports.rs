@@ -3,9 +3,9 @@
 use carousel_protocol::{Incarnation, NodeId, ShardId, SlotId};
 use serde::{Deserialize, Serialize};
 
+use super::ClusterState;
 use super::apply::Applied;
 use super::failover::update_health;
-use super::{ClusterState, Feature};
 use crate::limits::SHARDS_MAX;
 
 /// Where clients reach a node's shards: shard `n` is at the first port plus `n`.
@@ -56,7 +56,7 @@ impl ClusterState {
 
     /// Whether a member with these shard ports still has to publish them, and can.
     pub fn lacks_shard_ports(&self, node: NodeId, ports: Option<ShardPorts>) -> bool {
-        self.supports(Feature::ShardPorts) && self.shard_ports_of(node) != ports
+        self.shard_ports_of(node) != ports
     }
 }
 
@@ -89,8 +89,6 @@ mod tests {
         let (node, own_port) =
             state.members.iter().map(|(id, member)| (*id, member.spec.port)).next().unwrap();
         let ports = ShardPorts { count: 3, port: 8000, tls_port: 9000 };
-        assert!(!state.lacks_shard_ports(node, Some(ports)), "older members could not decode the entry");
-        apply(&mut state, &ConfigCommand::RaisePeerVersion(Feature::ShardPorts.since()));
         assert!(state.lacks_shard_ports(node, Some(ports)));
 
         let set = |incarnation, ports| ConfigCommand::SetShardPorts {

@@ -66,7 +66,7 @@ pub struct ClusterState {
     pub libraries: Libraries,
     /// The users of `ACL SETUSER`.
     pub users: Users,
-    /// Unset while the cluster uses the oldest protocol; see [`Self::peer_version`].
+    /// Unset in the oldest clusters; see [`Self::peer_version`].
     pub raised_peer_version: Option<u16>,
     /// The TLS port of each member that has one. On a TLS-only member it equals [`MemberSpec::port`].
     pub tls_ports: BTreeMap<NodeId, u16>,

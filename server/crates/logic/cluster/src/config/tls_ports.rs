@@ -2,7 +2,7 @@
 
 use carousel_protocol::NodeId;
 
-use super::{ClusterState, Feature};
+use super::ClusterState;
 
 impl ClusterState {
     /// A member's TLS port, if it has published one.
@@ -17,7 +17,7 @@ impl ClusterState {
 
     /// Whether a member whose TLS port is `port`, or 0 for none, still has to publish it, and can.
     pub fn lacks_tls_port(&self, node: NodeId, port: u16) -> bool {
-        self.supports(Feature::TlsPorts) && self.tls_port_of(node).unwrap_or(0) != port
+        self.tls_port_of(node).unwrap_or(0) != port
     }
 
     pub(super) fn set_tls_port(&mut self, node: NodeId, port: u16) {

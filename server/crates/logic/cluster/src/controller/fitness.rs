@@ -10,7 +10,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use carousel_protocol::NodeId;
 
 use super::{Condition, Fault, MS, Step};
-use crate::config::Feature;
 use crate::quorum::effective;
 
 /// A node that returns has this long to connect to the others before they share the blame for a link.
@@ -43,8 +42,7 @@ impl Fitness {
         // In a large cluster, the others ping a silent member often only once it is on standby.
         let is_cut_off = |other: &NodeId| !step.state.is_active(*other) || self.reports.contains_key(other);
         let missed = &condition.unreachable | &condition.acks.stalled;
-        let is_better = step.state.supports(Feature::Healing)
-            && condition.fault.is_none()
+        let is_better = condition.fault.is_none()
             // A node that nobody reaches may still reach everybody.
             && !step.unreachable.contains(&node)
             && missed.len() < step.unreachable.len()

@@ -8,10 +8,9 @@ use std::collections::BTreeMap;
 
 use carousel_protocol::{Incarnation, NodeId, ShardId, SlotId, SlotRun};
 
-use super::{Acks, Condition, Fault, STALL_NS};
 use super::{Action, Grant, LocalNode, MS, Renewal, Step, incarnation_of};
+use super::{Condition, Fault, STALL_NS};
 use crate::config::ClusterState;
-use crate::config::Feature;
 
 /// Renewals per lease period.
 const RENEWALS: u64 = 4;
@@ -60,15 +59,9 @@ impl Renewer {
     }
 
     fn condition(&self, local: &LocalNode, step: &Step<'_>) -> Condition {
-        if !step.state.supports(Feature::Healing) {
-            return Condition::default();
-        }
         let fault = self.is_map_outdated(step.now_ns).then_some(Fault::MapOutdated).or(local.condition.fault);
-        let mut acks = Acks::default();
-        if step.state.supports(Feature::Outcomes) {
-            acks.clone_from(&local.condition.acks);
-            acks.is_slow |= !local.failed_shards.is_empty();
-        }
+        let mut acks = local.condition.acks.clone();
+        acks.is_slow |= !local.failed_shards.is_empty();
         Condition { fault, unreachable: step.unreachable.clone(), acks, ..local.condition }
     }
 

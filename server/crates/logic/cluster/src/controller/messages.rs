@@ -194,7 +194,7 @@ pub struct Renewal {
     pub incarnation: Incarnation,
     /// Its shards that need no lease because they have failed, in order.
     pub failed_shards: Vec<ShardId>,
-    /// Its disk and its links. Older peer protocols lack this, so it is sent beside the renewal.
+    /// Its disk and its links. It is sent beside the renewal.
     #[serde(skip)]
     pub condition: Condition,
 }
@@ -210,7 +210,7 @@ pub struct Condition {
     pub lacks_writes: bool,
     /// Some of its copies have not caught up with a primary that is up.
     pub is_behind: bool,
-    /// How its writes fare. Older peer protocols lack this, so it is sent beside the condition.
+    /// How its writes fare. It is sent beside the condition.
     #[serde(skip)]
     pub acks: Acks,
 }
@@ -253,7 +253,7 @@ pub struct SealReply {
     pub incarnation: Incarnation,
     /// The slots that it has sealed.
     pub reports: Vec<SlotReport>,
-    /// What its copies that are not whole may lack. Older peer protocols lack this, so it is sent beside the reply.
+    /// What its copies that are not whole may lack. It is sent beside the reply.
     #[serde(skip)]
     pub gap: Gap,
 }

@@ -4,7 +4,7 @@ use carousel_protocol::NodeId;
 
 use super::detector::Detector;
 use super::{MS, Purpose, Step};
-use crate::config::{ConfigCommand, Feature, MemberStatus};
+use crate::config::{ConfigCommand, MemberStatus};
 use crate::spread;
 
 /// Least time between two plans. Each takes a few milliseconds.
@@ -22,8 +22,7 @@ impl StandIns {
     pub(super) fn judge(&mut self, detector: &Detector, confirmed_ns: u64, step: &mut Step<'_>) {
         let state = &**step.state;
         let is_due = confirmed_ns >= self.not_before_ns && state.version != self.even_at;
-        if !is_due || state.preferred.is_empty() || state.plan.is_some() || !state.supports(Feature::Balance)
-        {
+        if !is_due || state.preferred.is_empty() || state.plan.is_some() {
             return;
         }
         // A drained node is expected back soon.

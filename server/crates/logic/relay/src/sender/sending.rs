@@ -43,7 +43,7 @@ impl Sender {
                 return left_ns;
             }
         }
-        if self.entries.is_empty() || !self.calls.is_empty() && (self.is_draining || routes.has_old_peers) {
+        if self.entries.is_empty() || !self.calls.is_empty() && self.is_draining {
             return None;
         }
         if let Some(left_ns) = self.pause(time) {

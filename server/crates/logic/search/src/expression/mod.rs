@@ -12,9 +12,6 @@ use crate::value::Value;
 pub(crate) trait Names {
     /// The place of a property in a row.
     fn column(&mut self, name: &[u8]) -> Result<usize>;
-
-    /// The expression has a function that peer protocol 5 lacks.
-    fn require_protocol_6(&mut self) {}
 }
 
 /// From the loosest to the tightest. In each, a longer operator stands before one that it begins with.
@@ -204,9 +201,6 @@ impl<'a> Parser<'a, '_> {
                 return Err(self.error("',' or ')'"));
             }
             arguments.push(self.chain(0)?);
-        }
-        if name.eq_ignore_ascii_case("geodistance") {
-            self.columns.require_protocol_6();
         }
         Ok(Expression::Call(Function::named(name, arguments.len())?, arguments))
     }

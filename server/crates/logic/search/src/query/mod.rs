@@ -24,8 +24,6 @@ pub(crate) struct Query {
     pub(crate) vectors: Vec<VectorClause>,
     /// The k, and the number of the clause. It applies to what `root` matches.
     pub(crate) knn: Option<(usize, usize)>,
-    /// A node with peer protocol 5 cannot read it.
-    pub(crate) needs_protocol_6: bool,
 }
 
 /// A condition on a document.

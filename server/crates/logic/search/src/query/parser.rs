@@ -97,7 +97,7 @@ impl Parser<'_> {
             _ => !is_in_word(char) && !OPERATORS.contains(char),
         };
         while self.cursor.rest.starts_with(|char| is_skipped(&self.cursor, char)) {
-            self.query.needs_protocol_6 |= self.cursor.next_char() == Some('=');
+            self.cursor.next_char();
         }
     }
 
@@ -161,7 +161,6 @@ impl Parser<'_> {
                 self.cursor.take(";");
             }
         }
-        self.query.needs_protocol_6 |= proximity.is_some();
         Ok((weight, proximity))
     }
 

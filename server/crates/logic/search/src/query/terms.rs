@@ -183,7 +183,6 @@ impl Parser<'_> {
     }
 
     fn admit_pattern(&mut self, text: &[u8]) -> Result<()> {
-        self.query.needs_protocol_6 = true;
         if text.len() > PATTERN_BYTES_MAX {
             return Err(Error::limit(format_args!(
                 "a fuzzy or wildcard term may have {PATTERN_BYTES_MAX} bytes"

@@ -41,8 +41,6 @@ pub(crate) struct Columns<'a> {
     pub(super) loads_all: bool,
     /// The loaded columns that stages read.
     pub(super) operands: BTreeSet<usize>,
-    /// An expression has a function that a node with peer protocol 5 lacks.
-    pub(super) needs_protocol_6: bool,
     path_bytes: usize,
     patterns: usize,
 }
@@ -61,7 +59,6 @@ impl<'a> Columns<'a> {
             may_load: true,
             loads_all: false,
             operands: BTreeSet::new(),
-            needs_protocol_6: false,
             path_bytes: 0,
             patterns: 0,
         }
@@ -156,9 +153,5 @@ impl<'a> Columns<'a> {
 impl Names for Columns<'_> {
     fn column(&mut self, name: &[u8]) -> Result<usize> {
         self.find(name)
-    }
-
-    fn require_protocol_6(&mut self) {
-        self.needs_protocol_6 = true;
     }
 }

@@ -50,8 +50,6 @@ pub struct Request {
     /// The columns of the result that stages have computed.
     pub(crate) computed: Vec<usize>,
     pub(crate) markup: Markup,
-    /// A node with peer protocol 5 cannot read it.
-    pub needs_protocol_6: bool,
     names_dialect: bool,
 }
 
@@ -86,7 +84,6 @@ struct Options<'a> {
     timeout_ms: u64,
     scorer: Scorer,
     markup: Markup,
-    needs_protocol_6: bool,
     keys: Option<Vec<Vec<u8>>>,
     /// The conditions of the options `FILTER` and `GEOFILTER` of `FT.SEARCH`.
     filters: Vec<Node>,
@@ -145,7 +142,6 @@ impl Request {
         if markup.is_wanted() && definition.is_json && (loads_all || loads_arrays) {
             return Err(Error::invalid("HIGHLIGHT and SUMMARIZE on JSON need RETURN, and dialect 1 or 2"));
         }
-        let needs_protocol_6 = options.needs_protocol_6 || query.needs_protocol_6 || columns.needs_protocol_6;
         let definition = definition.clone();
         Ok(Self {
             definition,
@@ -161,7 +157,6 @@ impl Request {
             operands,
             computed,
             markup,
-            needs_protocol_6,
             names_dialect: dialect.is_some(),
         })
     }
@@ -223,22 +218,17 @@ impl<'a> Options<'a> {
             timeout_ms: TIMEOUT_MS_DEFAULT,
             scorer: Scorer::Bm25,
             markup: Markup::default(),
-            needs_protocol_6: false,
             keys: None,
             filters: Vec::new(),
             later: Vec::new(),
         };
         while let (before, Some(option)) = (words.0, words.next()) {
             let name = upper(option);
-            options.needs_protocol_6 |=
-                matches!(&*name, "SLOP" | "INORDER" | "HIGHLIGHT" | "SUMMARIZE" | "WITHSORTKEYS");
             if !options.take(definition, (&name, is_search), &mut words)? {
                 skip_arguments((&name, is_search), &mut words)?;
                 options.later.extend(&before[..before.len() - words.0.len()]);
             }
         }
-        options.needs_protocol_6 |= options.query.language.is_some_and(Language::needs_protocol_6)
-            || !matches!((options.query.dialect, is_search), (None | Some(2), _) | (Some(3), true));
         options.query.language.take_if(|_| options.is_verbatim);
         Ok(options)
     }

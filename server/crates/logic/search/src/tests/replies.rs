@@ -236,10 +236,10 @@ fn dialect_one_has_its_own_precedence_and_no_single_quotes() {
 }
 
 #[test]
-fn a_request_knows_whether_dialect_one_or_an_older_node_reads_it_differently() {
+fn a_request_knows_whether_dialect_one_reads_it_differently() {
     let shard = shop();
     for (lines, expected) in [
-        (&["-rain coat", "@title:rain coat", "@title:'coat'", "x | y @weight:[1 2]"][..], (true, false)),
+        (&["-rain coat", "@title:rain coat", "@title:'coat'", "x | y @weight:[1 2]"][..], true),
         (
             &[
                 "x y @weight:[1 2]",
@@ -250,7 +250,7 @@ fn a_request_knows_whether_dialect_one_or_an_older_node_reads_it_differently() {
                 "x;RETURN;1;SLOP",
                 "x;DIALECT;3",
             ],
-            (false, false),
+            false,
         ),
         (
             &[
@@ -264,7 +264,7 @@ fn a_request_knows_whether_dialect_one_or_an_older_node_reads_it_differently() {
                 "x;DIALECT;1",
                 "x;DIALECT;4",
             ],
-            (false, true),
+            false,
         ),
     ] {
         for line in lines {
@@ -272,11 +272,7 @@ fn a_request_knows_whether_dialect_one_or_an_older_node_reads_it_differently() {
             let request =
                 Request::parse(&shard.catalog.definitions()[0], lookup(b"FT.SEARCH").unwrap().id, &words)
                     .unwrap();
-            assert_eq!(
-                (request.differs_in_dialect_one(&words), request.needs_protocol_6),
-                expected,
-                "{line}"
-            );
+            assert_eq!(request.differs_in_dialect_one(&words), expected, "{line}");
         }
     }
 }

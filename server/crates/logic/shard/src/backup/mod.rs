@@ -17,7 +17,6 @@
 #[cfg(test)]
 mod tests;
 
-use carousel_cluster::config::Feature;
 use carousel_commands::{
     EffectIter, EffectsBuf, LocalSlots, Now, REVISION_FLOOR_MAX, Tables, raise_revision,
 };
@@ -210,13 +209,12 @@ impl Shard {
         self.config.check_lease(now);
         self.admit(slot, writes)?;
         let modes = &self.tables.modes;
-        let has_strays = !modes.frozen().is_empty() || !modes.change().0.is_empty();
+        let has_strays = !modes.change().0.is_empty();
         if !writes && !with_position && has_strays {
             return Err(Refusal::Answer(KEYS_MOVE.into()));
         }
         let mut reply = ReplyWriter::new(out, version);
         if writes {
-            self.config.require(Feature::Coordination)?;
             room(self.turn_log_bytes() + REVISION_LOG_BYTES).map_err(Refusal::of_log)?;
             reply.integer(self.raise_revision(now, slot, number) as i64);
         } else if !self.read_slot(now, slot, (number, with_position), &mut reply) {

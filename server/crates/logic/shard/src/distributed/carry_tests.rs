@@ -27,7 +27,7 @@ fn execute(shard: &mut Shard, step: &Step) -> Answer {
 
 /// Runs a command to its end, and checks that it leaves no state. `deliver` stands for the network.
 fn transact(shard: &mut Shard, line: &str, mut deliver: impl FnMut(&mut Shard, &Step) -> Answer) {
-    let transaction = Transaction::new(vec![request(line)], Vec::new(), Version::Resp2).carrying_pieces(true);
+    let transaction = Transaction::new(vec![request(line)], Vec::new(), Version::Resp2);
     let mut coordinator =
         Coordinator::new(transaction, ID, (NOW, 5_000 * MS), |_| Location::default()).unwrap();
     loop {

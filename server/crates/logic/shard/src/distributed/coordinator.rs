@@ -51,7 +51,7 @@ pub enum Outcome {
 pub struct Location {
     /// It is on the driver's node. A transaction is fastest with its decider there.
     pub is_near: bool,
-    /// The same number for all slots of one shard. `None` if steps must not span slots.
+    /// The same number for all slots of one shard. `None` if the slot is not served.
     pub shard: Option<u64>,
 }
 

@@ -11,9 +11,9 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::carry::Source;
+use crate::Refusal;
 pub use crate::blob::Blob;
 use crate::command::OwnedCommand;
-use crate::{Refusal, relocation};
 
 /// Identifies one attempt of a transaction, or a client's watched keys. A lower id is an older transaction.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -76,7 +76,7 @@ pub enum Action {
     },
     /// As `Validate`, after a `ReadAcross`.
     ValidateAcross { slots: Vec<SlotId>, token: Token },
-    /// As `Prepare`, but the vote has placeholders for big collections. This and the following steps need peer protocol 7.
+    /// As `Prepare`, but the vote has placeholders for big collections.
     PrepareToCarry(Box<Prepare>),
     /// Reads the next piece of a held collection. The answer is `Piece` or `Gone`.
     Fetch { id: TxnId, token: Token, fetch: Box<Fetch> },
@@ -84,9 +84,9 @@ pub enum Action {
     Append { id: TxnId, token: Token, append: Box<Append> },
     /// Restarts the time after which the decider aborts, as `Fetch` and `Append` do too. The answer is `Done` or `Gone`.
     Renew { id: TxnId, token: Token },
-    /// A step of a relocation, which belongs to no transaction. The answer is `Relocated`.
-    Relocate(Box<relocation::Step>),
-    /// Likewise, of a change of mode. It needs peer protocol 8, and the answer is `ModeChanged`.
+    #[doc(hidden)]
+    Retired18(carousel_protocol::Retired),
+    /// A step of a change of mode, which belongs to no transaction. The answer is `ModeChanged`.
     ChangeMode(Box<crate::mode_change::Step>),
 }
 
@@ -254,8 +254,8 @@ pub enum Answer {
     Watching(u64),
     /// What a `Fetch` has read.
     Piece(Piece),
-    /// The answer to `Relocate`.
-    Relocated(relocation::Progress),
+    #[doc(hidden)]
+    Retired11(carousel_protocol::Retired),
     /// The answer to `ChangeMode`.
     ModeChanged(Box<crate::mode_change::Progress>),
 }

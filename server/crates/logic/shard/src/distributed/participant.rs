@@ -70,7 +70,6 @@ impl Action {
     pub(crate) fn writes(&self) -> bool {
         use Action::{Append, Apply, Decide, Drop, Finish, Stage};
         self.begins_write()
-            || matches!(self, Self::Relocate(step) if step.writes())
             || matches!(self, Self::ChangeMode(step) if step.writes())
             || matches!(
                 self,

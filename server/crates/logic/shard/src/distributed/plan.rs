@@ -17,7 +17,7 @@ use carousel_commands::{
 use carousel_protocol::command_table::coordination::{Batch, Condition};
 use carousel_protocol::command_table::{CommandId, Flags, Group, Merge};
 use carousel_protocol::resp::{ArgRange, Version};
-use carousel_protocol::{Database, SlotId, key_slot};
+use carousel_protocol::{Database, SlotId};
 
 use super::carry::ignores_values;
 use super::composed::{self, Parts};
@@ -50,10 +50,8 @@ pub struct Transaction {
     pub(super) is_batch: bool,
     /// Keys that a script or a `SORT` has used without naming them.
     pub(super) discovered: BTreeSet<SlotKey>,
-    may_carry: bool,
     is_guarded: bool,
-    /// `None` if it may use only sharded databases.
-    pub(super) modes: Option<Modes>,
+    pub(super) modes: Modes,
 }
 
 /// A key's name in one slot. It stands for that name in every database of the slot.
@@ -69,16 +67,9 @@ impl Transaction {
             once: None,
             is_batch: false,
             discovered: BTreeSet::new(),
-            may_carry: false,
             is_guarded: false,
-            modes: None,
+            modes: Modes::spanning(Vec::new()),
         }
-    }
-
-    /// Lets big collections go between slots in pieces, if all nodes know the steps for that.
-    #[must_use]
-    pub fn carrying_pieces(self, is_supported: bool) -> Self {
-        Self { may_carry: is_supported, ..self }
     }
 
     /// Marks it as a request on one slot that runs on copies as a precaution. Only the driver reads the mark.
@@ -95,26 +86,24 @@ impl Transaction {
     /// Lets it use these unsharded and mixed databases too. They ascend by number, and have their homes.
     #[must_use]
     pub fn with_unsharded(self, databases: Vec<Database>) -> Self {
-        Self { modes: Some(Modes::spanning(databases)), ..self }
+        Self { modes: Modes::spanning(databases), ..self }
     }
 
     /// The slot of a key in a database that may lack its home.
     pub(super) fn slot_of(&self, database: Database, key: &[u8]) -> SlotId {
-        self.modes.as_ref().map_or_else(|| key_slot(key), |modes| modes.slot_of(database, key))
+        self.modes.slot_of(database, key)
     }
 
     fn places_of<'a>(&self, command: &'a OwnedCommand) -> impl Iterator<Item = (SlotId, &'a [u8])> + use<'a> {
-        places_of(command, self.modes.as_ref())
+        places_of(command, Some(&self.modes))
     }
 
     /// As [`needs_copies`]. A slot cannot by itself move a key into or out of an unsharded database.
     fn needs_copies(&self, command: &OwnedCommand) -> Option<bool> {
-        let crosses = self.modes.as_ref().zip(named_destination(command.spec, command.argv())).is_some_and(
-            |(modes, (to, _))| {
-                let to = modes.route(to);
-                to != command.database && !(to.is_sharded() && command.database.is_sharded())
-            },
-        );
+        let crosses = named_destination(command.spec, command.argv()).is_some_and(|(to, _)| {
+            let to = self.modes.route(to);
+            to != command.database && !(to.is_sharded() && command.database.is_sharded())
+        });
         if crosses { Some(true) } else { needs_copies(command) }
     }
 
@@ -310,8 +299,7 @@ impl Plan {
             ..Self::default()
         };
         let (is_on_copies, copied) = on_copies(transaction);
-        plan.uses_placeholders = transaction.may_carry
-            && !copied.is_empty()
+        plan.uses_placeholders = !copied.is_empty()
             && commands.iter().zip(&is_on_copies).all(|(command, is_on)| !is_on || ignores_values(command));
         let named = commands
             .iter()

@@ -44,7 +44,7 @@ pub struct Computation {
     /// A search needs the values of the keys that it finds.
     pub(super) fetches: bool,
     pub(super) copies: Vec<(SlotId, Blob)>,
-    pub(super) modes: Option<Modes>,
+    pub(super) modes: Modes,
 }
 
 impl Computation {
@@ -97,8 +97,8 @@ pub(crate) fn new_workspace(
 ) -> Workspace {
     let mut copied = Tables::for_copies(*tables.hasher());
     let mut changes = EffectSink::new();
-    copied.write_rules.clone_from(&tables.write_rules);
-    copied.modes = computation.modes.take().unwrap_or_else(|| tables.modes.for_copies());
+    copied.producer_window = tables.producer_window;
+    copied.modes = std::mem::take(&mut computation.modes);
     copied.set_bytes_max(Some(tables.bytes_max()));
     copied.set_dice(tables.roll());
     copied.begin_command(now.unix_ms, true);

@@ -81,7 +81,7 @@ impl Shard {
         let number = |at| number(at).ok_or_else(|| refusal("ERR value is not an integer or out of range"));
         let action = argv.get(3).get(..8).unwrap_or(argv.get(3)).to_ascii_uppercase();
         let writes = action != b"HEAD";
-        self.admit_feed()?;
+        self.admit_data()?;
         self.admit_slot(slot, writes)?;
         if writes {
             self.admit_during_cut()?;

@@ -1,4 +1,3 @@
-use carousel_cluster::config::{ConfigCommand, apply};
 use carousel_commands::{Effect, EffectsBuf, Now};
 use carousel_protocol::feed::{Entry, Positions};
 use carousel_protocol::resp::{Reply, Version, parse_reply};
@@ -65,23 +64,20 @@ fn a_range_is_logged_only_while_no_reader_needs_its_members() {
 }
 
 #[test]
-fn a_range_is_logged_only_once_all_members_know_it() {
-    for (peer_version, logs_range) in [(8, false), (9, true)] {
-        let mut shard = crate::testing::shard_of(NODES[0]);
-        shard.log().replay_done();
-        shard.log().begin(true);
-        let mut state = crate::fixture::cluster_of(&NODES[..1], 1, 1);
-        apply(&mut state, &ConfigCommand::RaisePeerVersion(peer_version));
-        shard.apply_map(state.into(), Some(Incarnation(1)));
-        shard.control().grant_lease(0, u64::MAX);
-        write_log(&mut shard);
-        run(&mut shard, "ZADD z 1 a 2 b 3 c 4 d 5 e");
-        write_log(&mut shard);
-        run(&mut shard, "ZPOPMIN z 4");
-        let log = shard.end_turn().log.concat();
-        let payload = carousel_wal::decode_record(&log).unwrap().unwrap().1;
-        assert_eq!(carousel_commands::has_ranges(payload), logs_range);
-    }
+fn a_member_logs_a_range_without_its_members() {
+    let mut shard = crate::testing::shard_of(NODES[0]);
+    shard.log().replay_done();
+    shard.log().begin(true);
+    let state = crate::fixture::cluster_of(&NODES[..1], 1, 1);
+    shard.apply_map(state.into(), Some(Incarnation(1)));
+    shard.control().grant_lease(0, u64::MAX);
+    write_log(&mut shard);
+    run(&mut shard, "ZADD z 1 a 2 b 3 c 4 d 5 e");
+    write_log(&mut shard);
+    run(&mut shard, "ZPOPMIN z 4");
+    let log = shard.end_turn().log.concat();
+    let payload = carousel_wal::decode_record(&log).unwrap().unwrap().1;
+    assert!(carousel_commands::has_ranges(payload));
 }
 
 #[test]

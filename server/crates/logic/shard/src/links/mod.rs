@@ -32,7 +32,7 @@ pub(crate) struct Peer {
     /// Bytes of transfers sent and not acknowledged: their window.
     pub(crate) transfer_bytes: usize,
     pub(crate) window: Window,
-    /// `None` until the first grant, because a receiver of an older version sends none.
+    /// `None` until the first grant.
     pub(crate) ungranted: Option<Ungranted>,
     /// Slots that wait to be transferred, or are.
     pub(crate) transfers: VecDeque<(SlotId, u64)>,

@@ -30,8 +30,6 @@ pub(super) struct Source {
     grow_to: Option<i64>,
     /// The last budget that its primary has got.
     told: Option<Budget>,
-    /// Its primary speaks a peer protocol below 6, which has only `grow_to`.
-    pub(super) is_legacy: bool,
 }
 
 #[derive(Default)]
@@ -102,12 +100,12 @@ impl Division {
         }
     }
 
-    /// Gives `tell` the budgets that have changed enough, and whether their primary is a legacy one.
+    /// Gives `tell` the budgets that have changed enough.
     pub(super) fn divide(
         &mut self,
         total: MemoryUse,
         limit: usize,
-        mut tell: impl FnMut(Option<LinkId>, Budget, bool),
+        mut tell: impl FnMut(Option<LinkId>, Budget),
     ) -> Pressure {
         let level =
             *self.level.insert(self.level.map_or(total.bytes, |level| level.min(total.bytes)).max(limit));
@@ -142,9 +140,6 @@ impl Division {
             source.debt =
                 if is_cold { source.debt.saturating_add(part_of(added)).max(least).min(excess) } else { 0 };
             let grow_to = *source.grow_to.insert(match source.grow_to {
-                _ if source.is_legacy => {
-                    grown.saturating_add(if is_cold && excess > 0 { -part_of(excess) } else { free })
-                }
                 // The debts cover the excess. A source only has to make up for what it adds.
                 before if room < 0 && can_evict => before.unwrap_or(grown).min(grown),
                 _ => grown.saturating_add(room),
@@ -166,7 +161,7 @@ impl Division {
             };
             if reminds || !source.told.is_some_and(is_like) {
                 source.told = Some(budget);
-                tell(*link, budget, source.is_legacy);
+                tell(*link, budget);
             }
         }
         pressure

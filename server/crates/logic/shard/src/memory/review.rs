@@ -1,6 +1,5 @@
 //! Counts a shard's bytes by their sources, and sends the budgets that the [division](super::division) gives them.
 
-use carousel_cluster::config::Feature;
 use carousel_commands::Tables;
 use carousel_protocol::ShardId;
 
@@ -131,11 +130,7 @@ impl Memory {
     }
 
     pub(super) fn note_plan(&mut self, config: &ShardConfig) {
-        let plan = config
-            .cluster()
-            .and_then(|state| state.plan.as_ref())
-            .filter(|_| config.supports(Feature::Memory))
-            .map(|plan| plan.id);
+        let plan = config.cluster().and_then(|state| state.plan.as_ref()).map(|plan| plan.id);
         let census = &mut self.census;
         let limit = self.rules.limit_bytes.unwrap_or(usize::MAX);
         census.plan = plan.map(|id| census.plan.filter(|(known, _)| *known == id).unwrap_or((id, limit)));
@@ -143,11 +138,8 @@ impl Memory {
         census.is_plan_checked = census.plan.is_some_and(|(_, before)| limit >= before / 4 * 3);
     }
 
-    pub(crate) fn primary_reported_usage(&mut self, link: LinkId, usage: Usage, is_legacy: bool) {
+    pub(crate) fn primary_reported_usage(&mut self, link: LinkId, usage: Usage) {
         self.is_reweighing_due |= self.division.report(Some(link), usage);
-        if let Some(source) = self.division.sources.get_mut(&Some(link)) {
-            source.is_legacy = is_legacy;
-        }
     }
 
     pub(crate) fn primary_reported_coldness(&mut self, link: LinkId, coldness: Coldness) {
@@ -177,13 +169,9 @@ impl Memory {
             self.take_census_if_old(cx, replica, false);
             self.division.weigh(&self.assumed_coldness(cx.turn));
         }
-        let pressure = self.division.divide(total, limit, |link, budget, is_legacy| match link {
+        let pressure = self.division.divide(total, limit, |link, budget| match link {
             None => cx.turn.news |= self.own.set_budget(Some(budget)),
-            Some(link) => {
-                let allowance =
-                    if is_legacy { Allowance::UpTo(budget.grow_to) } else { Allowance::Budget(budget) };
-                replica.answer(link, &ToPrimary::Room(allowance));
-            }
+            Some(link) => replica.answer(link, &ToPrimary::Room(Allowance::Budget(budget))),
         });
         self.call_for_help(cx.config, cx.turn, pressure, total);
     }

@@ -2,18 +2,16 @@
 //!
 //! It sends the usage of its committed writes behind their commits, and each replica answers with budgets.
 
-use carousel_cluster::config::Feature;
 use carousel_commands::Tables;
 use carousel_protocol::{Seq, SlotId};
 
 use super::Memory;
+use crate::Slots;
 use crate::budget::account::{Account, Budget, Usage};
-use crate::budget::coldness::Coldness;
 use crate::context::Context;
 use crate::message::{Allowance, ToReplica};
 use crate::replication::Primary;
 use crate::slot::{Follower, FollowerState, PeerIndex, Slot};
-use crate::{ShardConfig, Slots};
 
 /// A replica's budget is ignored while more than this fraction of its copies is stale: evictions would not shrink those.
 const STALE_PART: usize = 10;
@@ -27,8 +25,8 @@ pub(super) struct ReplicaRoom {
     pub(super) account: Account,
     /// The parts of the account's usage that are not committed, by slot index and seq.
     uncommitted: Vec<(usize, Seq, Usage)>,
-    /// The last usage that it was sent, and whether the cluster had budgets then.
-    told: Option<(Usage, bool)>,
+    /// The last usage that it was sent.
+    told: Option<Usage>,
     budget: Option<Budget>,
     /// Nearly all its copies have been in sync since the link came up.
     has_caught_up: bool,
@@ -88,14 +86,13 @@ impl Memory {
 
     /// Tells replicas with a limit how committed writes have changed their copies. Must follow the commits on the links.
     #[inline]
-    pub(crate) fn tell_growth(&mut self, config: &ShardConfig, slots: &Slots, primary: &mut Primary) {
+    pub(crate) fn tell_growth(&mut self, slots: &Slots, primary: &mut Primary) {
         if !self.replicas.is_empty() {
-            self.send_growth(config, slots, primary);
+            self.send_growth(slots, primary);
         }
     }
 
-    fn send_growth(&mut self, config: &ShardConfig, slots: &Slots, primary: &mut Primary) {
-        let has_budgets = self.tracks_growth() && config.supports(Feature::Memory);
+    fn send_growth(&mut self, slots: &Slots, primary: &mut Primary) {
         for (peer, ReplicaRoom { account, uncommitted, told, .. }) in &mut self.replicas {
             uncommitted.retain(|(index, seq, _)| slots[*index].commit < *seq);
             let usage = uncommitted.iter().fold(account.usage, |sum, (.., open)| Usage {
@@ -104,19 +101,12 @@ impl Memory {
             });
             let link = &mut primary.peers[*peer];
             let has_new_coldness = std::mem::take(&mut account.has_new_coldness);
-            let before = told.replace((usage, has_budgets));
-            if has_new_coldness && has_budgets {
+            let before = told.replace(usage);
+            if has_new_coldness {
                 ToReplica::Coldness(account.coldness.clone()).encode(&mut link.out);
             }
             if before != *told || has_new_coldness {
-                match has_budgets {
-                    true => ToReplica::Usage(usage),
-                    false => ToReplica::Growth {
-                        bytes: usage.grown,
-                        can_evict: account.coldness != Coldness::Nothing,
-                    },
-                }
-                .encode(&mut link.out);
+                ToReplica::Usage(usage).encode(&mut link.out);
             }
         }
     }
@@ -147,9 +137,8 @@ impl Memory {
                 room.account.coldness = coldness;
                 room.account.has_new_coldness = true;
                 self.replicas.insert(peer, room);
-                return self.tell_growth(cx.config, cx.slots, primary);
+                return self.tell_growth(cx.slots, primary);
             }
-            Allowance::UpTo(grow_to) => Budget { grow_to, ..Budget::default() },
             Allowance::Budget(budget) => budget,
         };
         let Some(room) = self.replicas.get_mut(&peer) else { return };

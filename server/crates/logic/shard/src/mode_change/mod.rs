@@ -13,7 +13,7 @@ mod tests;
 
 use std::collections::BTreeMap;
 
-use carousel_cluster::config::{ChangeStage, ClusterState, ModeChange, RELOCATION_DISTURBED};
+use carousel_cluster::config::{CHANGE_DISTURBED, ChangeStage, ClusterState, ModeChange};
 use carousel_cluster::planted::{Bug, is_planted};
 use carousel_protocol::prefixes::Rules;
 use carousel_protocol::{Database, SlotId};
@@ -110,7 +110,7 @@ impl Step {
 }
 
 pub(crate) fn disturbed() -> Refusal {
-    Refusal::Answer(format!("ERR {RELOCATION_DISTURBED}"))
+    Refusal::Answer(format!("ERR {CHANGE_DISTURBED}"))
 }
 
 /// What a shard remembers while a piece is copied.

@@ -1,7 +1,6 @@
 //! The primary's side of a slot: offers, followers, records and acks.
 
 use bytes::Bytes;
-use carousel_cluster::config::Feature;
 use carousel_commands::Now;
 use carousel_protocol::{Incarnation, NodeId, Position, Seq, ShardId, SlotId};
 use carousel_wal::record::{RecordHeader, RecordKind};
@@ -116,12 +115,12 @@ impl Primary {
     }
 
     /// Offers a new link all slots that have a follower there.
-    pub(crate) fn open_link(&mut self, config: &ShardConfig, slots: &mut Slots, peer: PeerIndex) {
+    pub(crate) fn open_link(&mut self, slots: &mut Slots, peer: PeerIndex) {
         self.peers[peer].up = true;
         for slot in slots.ids() {
             self.offer(slots, slot, peer);
         }
-        if self.peers[peer].stall.is_stalled() && config.supports(Feature::Outcomes) {
+        if self.peers[peer].stall.is_stalled() {
             self.peers[peer].send_check();
         }
     }

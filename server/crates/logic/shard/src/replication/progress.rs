@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use carousel_cluster::config::{Feature, MemberStatus, SlotRange};
+use carousel_cluster::config::{MemberStatus, SlotRange};
 use carousel_cluster::controller::STALL_NS;
 use carousel_commands::{Now, Tables};
 use carousel_protocol::{NodeId, Seq, SlotId, SlotRun};
@@ -147,11 +147,11 @@ impl Primary {
     }
 
     /// Notes the time, by which the age of frames is told, and checks the links whose offers may be lost.
-    pub(crate) fn tick_links(&mut self, config: &ShardConfig, now: Now) {
+    pub(crate) fn tick_links(&mut self, now: Now) {
         self.rounds.tick();
         for peer in &mut self.peers {
             peer.note_time(now.mono_ns);
-            if peer.up && peer.has_unchecked_offers && config.supports(Feature::Outcomes) {
+            if peer.up && peer.has_unchecked_offers {
                 peer.send_check();
             }
         }
@@ -164,7 +164,7 @@ impl Primary {
 
     /// The members that acknowledge nothing on one of this shard's links, or take no link.
     pub fn stalled_nodes(&self, config: &ShardConfig) -> BTreeSet<NodeId> {
-        let Some(state) = config.cluster().filter(|state| state.supports(Feature::Outcomes)) else {
+        let Some(state) = config.cluster() else {
             return BTreeSet::new();
         };
         self.peer_index

@@ -4,7 +4,6 @@
 //! that a record which never reached its quorum can be forgotten without having been seen.
 
 use bytes::Bytes;
-use carousel_cluster::config::Feature;
 use carousel_cluster::planted::{Bug, is_planted};
 use carousel_commands::EffectIter;
 use carousel_protocol::{Epoch, NodeId, Position, Seq, SlotId};
@@ -24,14 +23,7 @@ const ANSWER_BYTES_KEPT: usize = 1024;
 impl Replica {
     /// Tells the primary whether it must not hand the slot to this shard yet.
     pub(crate) fn tell_loading(&mut self, cx: &Context<'_>, slot: SlotId, is_loading: bool) {
-        if let Some(attached) = cx
-            .slots
-            .slot(slot)
-            .replication
-            .as_ref()
-            .and_then(|copy| copy.link)
-            .filter(|_| cx.config.supports(Feature::Memory))
-        {
+        if let Some(attached) = cx.slots.slot(slot).replication.as_ref().and_then(|copy| copy.link) {
             self.answer(attached.link, &ToPrimary::Loading { slot, attach: attached.attach, is_loading });
         }
     }

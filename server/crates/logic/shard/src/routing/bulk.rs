@@ -1,6 +1,5 @@
 //! Sends and grants bulk data, in the steps that the driver gives time for.
 
-use carousel_cluster::config::Feature;
 use carousel_commands::Now;
 
 use crate::Shard;
@@ -93,7 +92,7 @@ impl Shard {
     pub(crate) fn note_bulk_frame(&mut self, link: LinkId, nth: u64, bytes: usize) {
         const RECEIVING_TICKS: u8 = 10;
         self.transfers.receiving_ticks = RECEIVING_TICKS;
-        if let Some(inbound) = self.replica.link_mut(link).filter(|_| self.config.supports(Feature::Pacing)) {
+        if let Some(inbound) = self.replica.link_mut(link) {
             inbound.ungranted.add(inbound.received + nth, bytes, self.config.options.limits.chunk_bytes / 2);
             self.turn.can_grant |= !std::mem::replace(&mut self.transfers.is_driver_granting, true);
         }

@@ -1,6 +1,5 @@
 //! Executes the steps of [two-phase commit](crate::distributed) on a slot. Each step makes at most one record.
 
-use carousel_cluster::config::Feature;
 use carousel_cluster::planted::{Bug, is_planted};
 use carousel_commands::{
     BatchEnd, CommandError, EffectIter, Exec, KeyPlace, LogRoom, Now, condition_holds, with_fixed_ids,
@@ -66,10 +65,6 @@ impl Transactions<'_> {
             return shard.execute_step_across(now, (slots, action), context, room);
         }
         shard.confirm_without_lease(&[slot]);
-        if let Action::Relocate(step) = action {
-            let progress = shard.relocate(now, slot, step, &mut context.copy_bytes_left, room)?;
-            return Ok((Answer::Relocated(progress), vec![shard.slots.hold_of(&shard.config, slot)]));
-        }
         if let Action::ChangeMode(step) = action {
             let progress = shard.step_of_mode_change(now, slot, step, room)?;
             // What is read need not be committed: without it, the slot would get a new epoch, which prevents the switch.
@@ -148,7 +143,6 @@ impl Shard {
                 return Err(Refusal::Locked);
             }
         }
-        self.config.require(Feature::Transactions)?;
         let mut bytes = action.state_log_bytes();
         // A repeated `Decide` must get its answer, whatever has become of the memory.
         let is_repeat = matches!(action, Action::Decide { id, .. } if record_of(&self.tables, slot, *id).is_none_or(|it| it.decision.is_some()));
@@ -274,10 +268,10 @@ impl Shard {
             Action::Unwatch { .. }
             | Action::ReadAcross { .. }
             | Action::ValidateAcross { .. }
-            | Action::Relocate(_)
             | Action::ChangeMode(_) => {
                 unreachable!("the caller has handled it")
             }
+            Action::Retired18(retired) => match *retired {},
             Action::FixIds(command) => {
                 self.admit_database(command.database, false)?;
                 self.admit_keys(command.spec, (slot, command.database), command.argv())?;

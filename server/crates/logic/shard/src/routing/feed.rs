@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use carousel_cluster::config::Feature;
 use carousel_commands::Now;
 use carousel_protocol::feed::Positions;
 use carousel_protocol::resp::{Argv, ReplyWriter};
@@ -94,19 +93,13 @@ impl Shard {
         reply: &mut ReplyWriter<'_>,
     ) -> Result<(), Refusal> {
         let query = FeedQuery::parse(argv).ok_or_else(|| Refusal::Answer("ERR syntax error".into()))?;
-        self.admit_feed()?;
+        self.admit_data()?;
         let Some(page) = self.read_feed(now, &query) else {
             reply.null();
             return Ok(());
         };
         write_page(&self.config, page, reply);
         Ok(())
-    }
-
-    /// Refuses until all members know feeds and standbys, and while the node serves no data.
-    pub(crate) fn admit_feed(&self) -> Result<(), Refusal> {
-        self.admit_data()?;
-        self.config.require(Feature::Feed)
     }
 
     /// `None` if the backlog does not have the query's `from` any more.

@@ -13,7 +13,6 @@ mod memory;
 mod mode_change;
 mod primary;
 mod read_lease;
-mod relocation;
 mod replica;
 mod replies;
 mod sessions;

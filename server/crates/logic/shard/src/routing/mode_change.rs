@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use carousel_cluster::config::{ChangeStage, Feature, ModeChange};
+use carousel_cluster::config::{ChangeStage, ModeChange};
 use carousel_cluster::planted::{Bug, is_planted};
 use carousel_commands::{
     Effect, EffectIter, EffectsBuf, Now, Tracking, owner_of_item, prepare_for_items, relocation_mark,
@@ -115,8 +115,7 @@ impl Shard {
         self.turn.news |= source.is_behind();
         self.tables.begin_command(now.unix_ms, false);
         let may_read = |slot| self.admit_slot(slot, false).is_ok();
-        let with_usage =
-            self.tables.tracking() != Tracking::Off && self.config.require(Feature::Prefixes).is_ok();
+        let with_usage = self.tables.tracking() != Tracking::Off;
         let answer = source.read(number, (&self.tables, with_usage), self.config.options.limits, may_read);
         self.copying.source = Some(source);
         Ok(answer)

@@ -20,7 +20,7 @@ impl Peers<'_> {
     /// The link to a remote shard is up: positions begin anew, so nothing is in step on it.
     pub fn link_up(&mut self, peer: PeerIndex) {
         self.link_down(peer);
-        self.0.primary.open_link(&self.0.config, &mut self.0.slots, peer);
+        self.0.primary.open_link(&mut self.0.slots, peer);
     }
 
     /// The link to a remote shard has gone.
@@ -87,7 +87,7 @@ impl Upkeep<'_> {
         shard.release_stranded_waiters(now);
         shard.transfers.tick(&mut context!(shard), &shard.primary, now);
         shard.changes.tick(&shard.config, &mut shard.turn, shard.transfers.has_clients, now.mono_ns);
-        shard.primary.tick_links(&shard.config, now);
+        shard.primary.tick_links(now);
         // A draining node's best successor may change without a new map.
         if std::mem::take(&mut shard.turn.retargets) || shard.config.is_draining() {
             shard.adopt_plan();

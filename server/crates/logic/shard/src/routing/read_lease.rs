@@ -1,7 +1,6 @@
 //! Routes the frames and the reads of [read leases](crate::read_lease).
 
 use carousel_cluster::SlotMask;
-use carousel_cluster::config::Feature;
 use carousel_cluster::planted::{Bug, is_planted};
 use carousel_commands::{Now, Tracking, has_foreign_cursor};
 use carousel_protocol::command_table::{CommandId, CommandSpec};
@@ -166,7 +165,7 @@ impl Shard {
 
     #[inline]
     fn has_read_leases_on(&self) -> bool {
-        self.lease_rules.is_on && self.config.supports(Feature::LocalReads)
+        self.lease_rules.is_on && self.config.is_member()
     }
 
     #[inline]

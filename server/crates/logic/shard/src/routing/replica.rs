@@ -1,15 +1,12 @@
 //! Routes what primaries send to this shard, and applies it to its copies.
 
 use bytes::Bytes;
-use carousel_cluster::config::Feature;
 use carousel_cluster::controller::SlotReport;
 use carousel_cluster::planted::{Bug, is_planted};
 use carousel_commands::{Effect, EffectIter, EffectsBuf, Now, has_ranges, members_in_range};
 use carousel_protocol::{Database, Epoch, NodeId, Seq, SlotId};
 use carousel_wal::record::{RecordHeader, RecordKind, decode_record, effects_of_checked};
 
-use crate::budget::account::Usage;
-use crate::budget::coldness::Coldness;
 use crate::context::context;
 use crate::limits::TRANSFER_PART_BYTES_MAX;
 use crate::message::{Frames, KeySet, MessageError, ToReplica};
@@ -115,7 +112,7 @@ impl Control<'_> {
 impl Upkeep<'_> {
     /// Tells the primaries whether the log has only its reserves left. Call it on every tick.
     pub fn report_log_space(&mut self, is_full: bool) {
-        if self.0.config.supports(Feature::Outcomes) {
+        if self.0.config.is_member() {
             self.0.replica.report_log_space(is_full);
         }
     }
@@ -260,15 +257,8 @@ impl Shard {
             },
             ToReplica::Check { .. } => {}
             ToReplica::ReadLease(frame) => self.handle_lease_to_replica(link, frame),
-            ToReplica::Usage(usage) => self.memory.primary_reported_usage(link, usage, false),
+            ToReplica::Usage(usage) => self.memory.primary_reported_usage(link, usage),
             ToReplica::Coldness(coldness) => self.memory.primary_reported_coldness(link, coldness),
-            ToReplica::Growth { bytes, can_evict } => {
-                self.memory.primary_reported_usage(link, Usage { grown: bytes, evicted: 0 }, true);
-                self.memory.primary_reported_coldness(
-                    link,
-                    if can_evict { Coldness::Unknown } else { Coldness::Nothing },
-                );
-            }
             ToReplica::Freeze { slot, .. } => {
                 if let Some(index) = self.slots.attached_index(link, slot)
                     && self.slots.serve[index] == Serve::Elsewhere

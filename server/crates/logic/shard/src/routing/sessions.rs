@@ -1,6 +1,5 @@
 //! Ends the sessions whose timers have run out, and resets a slot's coordination state after a loss.
 
-use carousel_cluster::config::Feature;
 use carousel_cluster::planted::{Bug, is_planted};
 use carousel_commands::{
     Forgotten, Now, SessionId, end_session, forget_planted, is_stray_session, loss_epoch_of,
@@ -65,9 +64,7 @@ impl Shard {
 
     /// Skipping this only gives the session more time.
     fn store_time_left(&mut self, now: Now, id: SessionId, left_ms: u32) {
-        // An older primary would answer a heartbeat and leave the stored time.
-        let is_supported = self.cluster().is_none_or(|state| state.supports(Feature::SessionTimes));
-        if is_supported && self.admit(id.slot, true).is_ok() {
+        if self.admit(id.slot, true).is_ok() {
             store_time_left(&mut self.tables, &mut self.effects, now, id, left_ms);
             self.record_as_one();
         }

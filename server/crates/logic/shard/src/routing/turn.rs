@@ -1,6 +1,5 @@
 //! Turns changes into records, hands those to the parts that follow them, and ends an iteration of the event loop.
 
-use carousel_cluster::config::Feature;
 use carousel_commands::without_deleted_keys;
 use carousel_protocol::{Epoch, Position, SlotId};
 use carousel_wal::record::{LogPosition, RecordHeader, RecordKind, append_record};
@@ -22,7 +21,7 @@ impl Peers<'_> {
     pub fn send_with(&mut self, send: impl FnMut(PeerIndex, &mut Vec<u8>)) {
         let shard = &mut *self.0;
         shard.primary.tell_commits(&shard.slots, &mut shard.turn);
-        shard.memory.tell_growth(&shard.config, &shard.slots, &mut shard.primary);
+        shard.memory.tell_growth(&shard.slots, &mut shard.primary);
         shard.primary.send_urgent(send);
     }
 
@@ -243,8 +242,7 @@ impl Shard {
         self.effects
             .set_recording(self.config.options.log || in_cluster || self.checkpoint.is_some() || has_readers);
         // Readers outside the cluster need the names of removed members.
-        let are_known = !in_cluster || self.config.supports(Feature::RangeRemovals);
-        self.effects.allow_ranges(are_known && !has_readers);
+        self.effects.allow_ranges(!has_readers);
     }
 
     fn set_logged(&mut self, is_logged: bool) {

@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use carousel_cluster::config::Feature;
 use carousel_commands::{Tables, append_payload};
 use carousel_protocol::{Position, Seq, SlotId};
 use carousel_wal::record::{effects_of_checked, record_bytes};
@@ -40,7 +39,7 @@ pub(crate) fn queue_catch_up(
         bytes_left += cx.config.options.limits.write_credit_bytes;
     }
     let missed_bytes_min = (cx.slots.slot(to.slot).last_seq.0 - seq.0) as usize * record_bytes(0);
-    let is_possible = missed_bytes_min < bytes_left && cx.config.supports(Feature::Memory);
+    let is_possible = missed_bytes_min < bytes_left;
     match cx.slots.follower_mut(to).filter(|follower| follower.member && is_possible) {
         Some(follower) => {
             follower.state = FollowerState::CatchingUp(Box::new(CatchUp { sent: seq, bytes_left, rewind }));

@@ -11,7 +11,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use carousel_cluster::config::Feature;
 use carousel_cluster::planted::{Bug, is_planted};
 use carousel_commands::{EffectIter, ITEM_COST};
 use carousel_protocol::{Position, Seq};
@@ -35,8 +34,7 @@ const KEYS_COST_MAX: usize = 8 << 20;
 
 /// Asks a diverged follower for its surplus, or queues a transfer if the slot is small.
 pub(crate) fn ask_for_surplus(cx: &mut Context<'_>, primary: &mut Primary, to: FollowerId) {
-    let is_worth_it = cx.config.supports(Feature::Rewinds)
-        && is_big(cx.config, cx.tables, cx.tables.full_bytes_of(to.slot));
+    let is_worth_it = is_big(cx.config, cx.tables, cx.tables.full_bytes_of(to.slot));
     let Some(follower) = cx.slots.follower_mut(to).filter(|follower| follower.member && is_worth_it) else {
         return queue_transfer(cx, primary, to);
     };

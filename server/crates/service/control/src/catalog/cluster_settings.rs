@@ -8,10 +8,10 @@
 use std::convert::Infallible;
 use std::sync::Arc;
 
-use carousel_cluster::config::{ClusterState, ConfigCommand, ConfigReply, Feature, SettingEdits};
+use carousel_cluster::config::{ClusterState, ConfigCommand, ConfigReply, SettingEdits};
 use carousel_node::NodeView;
 use carousel_protocol::admin::{ClusterSettings, is_cluster_wide_setting};
-use carousel_settings::scope::{COMPRESS_VALUES, COMPRESSION_SETTINGS, LOCAL_READS};
+use carousel_settings::scope::COMPRESSION_SETTINGS;
 use carousel_settings::{AppendFsync, Settings, SettingsChange};
 
 use crate::catalog::error::ConfigureError;
@@ -108,9 +108,7 @@ impl Control {
         check_sizes(&edits)?;
         let edit_of = |name: &str| Some((name.to_owned(), edits.get(name)?.clone()?));
         let change = SettingsChange(COMPRESSION_SETTINGS.into_iter().filter_map(edit_of).collect());
-        // Beside older versions, `list-compress-depth` is stored without a check, and `compress-values` is refused by it.
-        let is_checked = before.supports(Feature::Compression) || change.value_of(COMPRESS_VALUES).is_some();
-        if is_checked && !change.0.is_empty() {
+        if !change.0.is_empty() {
             self.check_everywhere(&change).await?;
         }
         let state = self.store_settings(edits).await?;
@@ -124,10 +122,6 @@ impl Control {
     pub(super) async fn store_settings(&self, edits: SettingEdits) -> Result<Arc<ClusterState>> {
         let mut state = self.cluster()?;
         if !edits.is_empty() {
-            state.require(Feature::Settings)?;
-            if edits.contains_key(LOCAL_READS) {
-                state.require(Feature::LocalReads)?;
-            }
             let ends_leases = ends_local_reads(&state, &edits);
             if let ConfigReply::Applied { version } =
                 self.commit(ConfigCommand::ChangeSettings(edits)).await?

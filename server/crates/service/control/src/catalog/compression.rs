@@ -3,15 +3,12 @@
 //! A cluster stores both settings, because a plan assumes that a copy has about the same size on every node. Each node also keeps a
 //! [note](Note::Compression) of each while its next start must load the data compressed. That serves a lone node, a member whose config
 //! database is damaged, and a node whose remaining compressed values have no room to expand although the setting is off.
-//!
-//! Neither takes effect while a member runs an older version, unless the node has compressed already. `CONFIG SET` of `compress-values`
-//! is refused then. Older versions accept `list-compress-depth`, so that is accepted, and postponed.
 
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use carousel_cluster::config::{ClusterState, Feature, SettingEdits};
+use carousel_cluster::config::{ClusterState, SettingEdits};
 use carousel_cluster::controller::incarnation_of;
 use carousel_node::{NodeView, free_memory_bytes};
 use carousel_runtime::cadence::next_tick;
@@ -27,56 +24,26 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const MIB: u64 = 1 << 20;
 
-/// What has become of `compress-values` in a node's flags or file.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum OwnValue {
-    InForce,
-    /// It is `yes`, but some member runs an older version.
-    Postponed,
-}
-
-/// Decides whether the data is loaded compressed. `state` is what a member knows of its cluster.
-pub(crate) fn decide_before_load(view: &NodeView, state: Option<&ClusterState>) -> OwnValue {
-    let obstacle = state.and_then(|state| state.require(Feature::Compression).err());
-    decide_list_depth(view, obstacle.is_some());
+/// Decides whether the data is loaded compressed.
+pub(crate) fn decide_before_load(view: &NodeView) {
+    decide_list_depth(view);
     let settings = view.settings();
     let was_on = Note::Compression.read(&settings.dir).is_some();
     if was_on && !settings.compress_values {
         tracing::info!("{COMPRESS_VALUES} is on, because the last run had compressed values");
         change(view, |settings| settings.compress_values = true);
     }
-    if let Some(why) = obstacle.filter(|_| settings.compress_values && !was_on) {
-        tracing::warn!("{COMPRESS_VALUES} stays off for now: {why}");
-        change(view, |settings| settings.compress_values = false);
-        return OwnValue::Postponed;
-    }
     update_notes(view);
-    OwnValue::InForce
 }
 
 /// Takes the depth of the last run, unless the settings compress more of a list.
-fn decide_list_depth(view: &NodeView, has_older_member: bool) {
+fn decide_list_depth(view: &NodeView) {
     let settings = view.settings();
     let own = settings.packing.list_compress_depth;
     if let Some(noted) = noted_depth(&settings).filter(|noted| own == 0 || *noted < own) {
         tracing::info!("{LIST_COMPRESS_DEPTH} is {noted}, because the last run had compressed lists");
         change(view, |settings| settings.packing.list_compress_depth = noted);
     }
-    postpone_list_depth(view, has_older_member);
-}
-
-/// Begins or ends the time in which `list-compress-depth` has no effect. Returns whether it did either.
-fn postpone_list_depth(view: &NodeView, has_older_member: bool) -> bool {
-    let settings = view.settings();
-    let is_postponed = has_older_member && noted_depth(&settings).is_none();
-    if is_postponed == settings.is_list_depth_postponed {
-        return false;
-    }
-    if is_postponed && settings.packing.list_compress_depth > 0 {
-        tracing::warn!("{LIST_COMPRESS_DEPTH} has no effect until all nodes are upgraded");
-    }
-    change(view, |settings| settings.is_list_depth_postponed = is_postponed);
-    true
 }
 
 /// The depth in the node's note. A damaged note counts as the depth that takes the least memory.
@@ -96,7 +63,7 @@ fn change(view: &NodeView, change: impl FnOnce(&mut Settings)) {
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
 struct Situation {
     compress_values: bool,
-    /// `list-compress-depth`, as far as it is in force.
+    /// `list-compress-depth`.
     depth: usize,
     /// The data would not fit at its full size.
     lacks_room: bool,
@@ -108,7 +75,7 @@ impl Situation {
         let settings = view.settings();
         Self {
             compress_values: settings.compress_values,
-            depth: settings.list_depth_in_force(),
+            depth: settings.packing.list_compress_depth,
             lacks_room: room_to_expand(view, settings.maxmemory).is_err(),
             has_compressed_values: has_compressed_values(view),
         }
@@ -198,9 +165,9 @@ fn room_to_expand(view: &NodeView, maxmemory: u64) -> Result<(), ConfigureError>
 }
 
 /// This node's settings of compression that are on, and of which the cluster has stored no value.
-fn proposals(settings: &Settings, own_value: OwnValue, state: &ClusterState) -> SettingEdits {
+fn proposals(settings: &Settings, state: &ClusterState) -> SettingEdits {
     let mut edits = SettingEdits::new();
-    if own_value == OwnValue::Postponed || settings.compress_values {
+    if settings.compress_values {
         edits.insert(COMPRESS_VALUES.into(), Some("yes".into()));
     }
     if let depth @ 1.. = settings.packing.list_compress_depth {
@@ -211,18 +178,14 @@ fn proposals(settings: &Settings, own_value: OwnValue, state: &ClusterState) -> 
 }
 
 impl Control {
-    /// Proposes this node's settings of compression to a cluster that has stored no values, once all members support them.
-    pub(crate) async fn propose_compression(self: Arc<Self>, own_value: OwnValue) {
+    /// Proposes this node's settings of compression to a cluster that has stored no values.
+    pub(crate) async fn propose_compression(self: Arc<Self>) {
         let mut states = self.group.state();
         loop {
             let state = states.borrow_and_update().clone();
             let is_member = incarnation_of(&state, self.me, self.process).is_some();
-            let is_supported = state.supports(Feature::Compression);
-            if is_member && postpone_list_depth(&self.view, !is_supported) {
-                update_notes(&self.view);
-            }
-            let edits = proposals(&self.view.settings(), own_value, &state);
-            let is_due = is_member && is_supported && !edits.is_empty();
+            let edits = proposals(&self.view.settings(), &state);
+            let is_due = is_member && !edits.is_empty();
             if is_due && Box::pin(self.store_settings(edits)).await.is_err() {
                 tokio::time::sleep(RETRY_PAUSE).await;
             } else if states.changed().await.is_err() {

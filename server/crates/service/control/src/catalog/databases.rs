@@ -1,23 +1,21 @@
 //! Lists the databases, and changes them between sharded and unsharded. [`crate::mode_change`] moves their keys.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use carousel_cluster::config::{
-    ChangeOptions, ClusterState, ConfigCommand, ConfigReply, DatabaseChange, Feature, WantedModes,
+    ChangeOptions, ClusterState, ConfigCommand, ConfigReply, DatabaseChange, WantedModes,
 };
 use carousel_node::{NodeView, ShardSender};
 use carousel_protocol::NodeId;
 use carousel_protocol::admin::{DatabaseStatus, Databases};
 use carousel_protocol::prefixes::Rule;
 use carousel_shard::databases::DatabaseUsage;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
 use crate::catalog::error::DatabaseError;
 use crate::error::{RequestError, Result};
 use crate::node_rpc::{NodeReply, NodeRequest, ask};
-use crate::relocation;
 use crate::run::Control;
 use crate::tasks::join_all;
 
@@ -26,8 +24,6 @@ pub(crate) type Usage = BTreeMap<u16, DatabaseUsage>;
 
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL: Duration = Duration::from_millis(10);
-/// Databases that stay closed for this long are opened by any member: the one that closed them has failed.
-const CLOSED_MAX: Duration = Duration::from_secs(10);
 
 fn add(all: &mut Usage, more: Usage) {
     more.into_iter().for_each(|(number, usage)| *all.entry(number).or_default() += usage);
@@ -61,26 +57,19 @@ pub(crate) fn change_note(state: &ClusterState) -> Option<String> {
     if modes.is_standalone && modes.is_default() {
         return Some("The cluster is standalone, but all its databases are sharded. If 'create' was interrupted, run 'mode standalone'.".into());
     }
-    if let Some(change) = &modes.change {
-        let status = change.status();
-        let progress = match (&status.obstacle, change.is_followed) {
-            (_, true) => "This standby follows its source in that.".into(),
-            (Some(why), _) => format!("{} % are done, and the change waits: {why}.", status.percent()),
-            (None, _) => format!("{} % are done.", status.percent()),
-        };
-        let cancelled = if status.is_cancelled { "back " } else { "" };
-        return Some(format!(
-            "Databases are changing their mode {cancelled}to {} ({}), and serve meanwhile. {progress}",
-            change.goal_text(),
-            first_numbers(&status.databases)
-        ));
-    }
-    (!modes.closed.is_empty()).then(|| {
-        format!(
-            "Databases are changing their mode ({}). Their writes wait, and keys may count twice.",
-            first_numbers(&modes.closed)
-        )
-    })
+    let change = modes.change.as_ref()?;
+    let status = change.status();
+    let progress = match (&status.obstacle, change.is_followed) {
+        (_, true) => "This standby follows its source in that.".into(),
+        (Some(why), _) => format!("{} % are done, and the change waits: {why}.", status.percent()),
+        (None, _) => format!("{} % are done.", status.percent()),
+    };
+    let cancelled = if status.is_cancelled { "back " } else { "" };
+    Some(format!(
+        "Databases are changing their mode {cancelled}to {} ({}), and serve meanwhile. {progress}",
+        change.goal_text(),
+        first_numbers(&status.databases)
+    ))
 }
 
 fn first_numbers<'a>(numbers: impl IntoIterator<Item = &'a u16>) -> String {
@@ -102,11 +91,7 @@ impl Control {
         if let Some(last) = wanted.numbers.last().filter(|last| **last >= count) {
             return Err(DatabaseError::Unknown { last: *last, count }.into());
         }
-        if !rule.prefixes().is_empty() {
-            state.require(Feature::Prefixes)?;
-        }
         if wanted.is_standalone.is_some() {
-            state.require(Feature::Relocation)?;
             wanted.numbers = (0..count).collect();
         }
         if !wanted.numbers.is_empty() && modes.is_changing() {
@@ -130,9 +115,7 @@ impl Control {
         }
         let options = ChangeOptions { may_evict, ..ChangeOptions::default() };
         let mut estimate = None;
-        if !state.supports(Feature::OnlineModeChange) {
-            self.change_as_older_nodes_do(&state, wanted, dry_run).await?;
-        } else if dry_run {
+        if dry_run {
             estimate = Some(self.rehearse_changes(&state, (&wanted, rule), options).await?);
         } else {
             // A database gets another home by way of being sharded.
@@ -148,41 +131,6 @@ impl Control {
         Ok(list)
     }
 
-    async fn change_as_older_nodes_do(
-        &self,
-        state: &ClusterState,
-        wanted: WantedModes,
-        dry_run: bool,
-    ) -> Result<()> {
-        if state.supports(Feature::Relocation) {
-            let _driving = self.relocating.try_lock().map_err(|_| DatabaseError::Busy)?;
-            relocation::check_cluster(self, state, &wanted).await?;
-            return if dry_run { Ok(()) } else { relocation::relocate(self, wanted).await };
-        }
-        state.require(Feature::Unsharded)?;
-        // A database that is in use is not even closed for a moment.
-        self.until_empty(&wanted.numbers).await?;
-        if dry_run { Ok(()) } else { self.change_empty(wanted).await }
-    }
-
-    /// Changes the mode of empty databases in a cluster that has no relocations yet.
-    async fn change_empty(
-        &self,
-        WantedModes { numbers, is_unsharded, homes, .. }: WantedModes,
-    ) -> Result<()> {
-        let closed_at = self.change_databases(DatabaseChange::Close(numbers.clone())).await?;
-        let set = async {
-            let expected_version = self.until_empty(&numbers).await?;
-            self.change_databases(DatabaseChange::Set { closed_at, expected_version, is_unsharded, homes })
-                .await
-        };
-        let outcome = set.await;
-        if outcome.is_err() {
-            let _ = self.change_databases(DatabaseChange::Open(closed_at)).await;
-        }
-        outcome.map(drop)
-    }
-
     /// Returns the version that has the change.
     pub(crate) async fn change_databases(&self, change: DatabaseChange) -> Result<u64> {
         match self.commit(ConfigCommand::ChangeDatabases(change)).await? {
@@ -190,27 +138,6 @@ impl Control {
                 self.state_with(|state| state.version >= version).await.map(|_| version)
             }
             other => Err(RequestError::Unexpected(other)),
-        }
-    }
-
-    /// Returns the version at which no copy has a key of these databases. Replicas get some time to apply a flush.
-    async fn until_empty(&self, numbers: &BTreeSet<u16>) -> Result<u64> {
-        let until = Instant::now() + ANSWER_TIMEOUT;
-        loop {
-            let state = self.cluster()?;
-            let usage = self.usage_of_all(&state).await?;
-            let used = usage.iter().find(|(number, usage)| usage.is_used && numbers.contains(number));
-            let is_settled = !state.slots.runs().iter().any(|run| run.recovering);
-            match used {
-                None if is_settled => return Ok(state.version),
-                Some((number, usage)) if usage.keys > 0 || Instant::now() >= until => {
-                    return Err(DatabaseError::HasKeys { number: *number }.into());
-                }
-                None if Instant::now() >= until => {
-                    return Err(DatabaseError::SlotsDown.into());
-                }
-                _ => sleep(5 * POLL).await,
-            }
         }
     }
 
@@ -267,8 +194,8 @@ impl Control {
             silent.iter().map(|node| format!("{node} does not answer, so its keys are not counted.")),
         );
         list.notes.extend(change_note(&state));
-        list.changes_online = state.supports(Feature::OnlineModeChange);
-        list.takes_prefixes = state.supports(Feature::Prefixes);
+        list.changes_online = true;
+        list.takes_prefixes = true;
         list.mode_change = state.databases.change.as_ref().map(|change| change.status());
         list.is_standalone = state.databases.is_standalone;
         if !list.is_standalone && !state.databases.homes.is_empty() && !self.view.settings().has_proxy_port()
@@ -276,22 +203,5 @@ impl Control {
             list.notes.push("Unsharded databases are served only on the proxy port, and this node has none: set proxy-port, or run 'mode standalone'.".into());
         }
         Ok(list)
-    }
-
-    /// Ends a [`Self::change_empty`] whose node has failed. Runs as long as the config group.
-    pub(crate) async fn open_abandoned_databases(self: Arc<Self>) {
-        let mut states = self.group.state();
-        while let Ok(closed_at) = states
-            .wait_for(|state| !state.databases.closed.is_empty() && state.databases.relocation.is_none())
-            .await
-            .map(|state| state.databases.closed_at)
-        {
-            let is_over = |state: &Arc<ClusterState>| {
-                state.databases.closed.is_empty() || state.databases.closed_at != closed_at
-            };
-            if timeout(CLOSED_MAX, states.wait_for(is_over)).await.is_err() {
-                let _ = self.change_databases(DatabaseChange::Open(closed_at)).await;
-            }
-        }
     }
 }

@@ -3,7 +3,7 @@
 use std::io;
 
 use carousel_acl::RuleError;
-use carousel_cluster::config::{ConfigReply, NeedsUpgrade};
+use carousel_cluster::config::ConfigReply;
 use carousel_cluster::limits::LIBRARIES_BYTES_MAX;
 use carousel_raft::ProposeError;
 use carousel_settings::{NOT_BOUND, SettingsError};
@@ -17,12 +17,7 @@ pub(crate) enum DatabaseError {
     #[error("{node} does not answer, and a change of mode needs all nodes")]
     Silent { node: String },
     #[error(
-        "database {number} has keys, and only an empty one can change its mode until all nodes are upgraded. Nothing was \
-         changed; 'status' lists the remaining nodes"
-    )]
-    HasKeys { number: u16 },
-    #[error(
-        "database {number} has open sessions (CO.OPEN), which cannot move to other slots until all nodes are upgraded. Stop \
+        "database {number} has open sessions (CO.OPEN), which cannot move into the new cluster. Stop \
          their clients, and try again when the sessions have ended"
     )]
     HasSessions { number: u16 },
@@ -217,8 +212,6 @@ pub(crate) enum StoreError {
     BadAclFile { error: SettingsError },
     #[error(transparent)]
     Rule(RuleError),
-    #[error(transparent)]
-    NeedsUpgrade(#[from] NeedsUpgrade),
     #[error(transparent)]
     Propose(#[from] ProposeError),
     #[error("{0}")]

@@ -7,7 +7,7 @@ use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
 
-use carousel_cluster::config::{ConfigCommand, ConfigReply, Feature, IndexChange, Indexes};
+use carousel_cluster::config::{ConfigCommand, ConfigReply, IndexChange, Indexes};
 use carousel_node::NodeView;
 use carousel_protocol::admin::StoredIndex;
 use carousel_raft::ConfigGroup;
@@ -76,18 +76,9 @@ impl IndexStore {
         }
     }
 
-    /// Whether the node has indexes that its cluster could take, and has not been offered.
+    /// Whether the node has indexes that no cluster has been offered.
     pub(crate) fn has_own(&self) -> bool {
-        self.feature_of_own().is_some_and(|feature| self.group.state().borrow().supports(feature))
-    }
-
-    /// What a cluster needs to take the node's own indexes, if it has any.
-    fn feature_of_own(&self) -> Option<Feature> {
-        let feature = |index: &StoredIndex| {
-            if is_of_protocol_6(index) { Feature::SearchOptions } else { Feature::Search }
-        };
-        let own = self.own();
-        own.all().iter().map(feature).max_by_key(|feature| feature.since())
+        !self.own().all().is_empty()
     }
 
     fn own(&self) -> Indexes {
@@ -134,27 +125,6 @@ fn check(change: &IndexChange) -> Result<(), String> {
     all.iter().try_for_each(|one| Definition::parse(one).map(drop).map_err(|error| error.into_text()))
 }
 
-/// Whether a change stores a definition that a node with peer protocol 5 cannot read.
-fn needs_protocol_6(change: &IndexChange) -> bool {
-    match change {
-        IndexChange::Create(new) => is_of_protocol_6(new),
-        IndexChange::Extend(old, more) => is_of_protocol_6(&StoredIndex::new(
-            old.database,
-            old.name.clone(),
-            [&old.arguments[..], more].concat(),
-        )),
-        IndexChange::ReplaceAll(all) | IndexChange::Merge(all) => all.iter().any(is_of_protocol_6),
-        IndexChange::Drop(..)
-        | IndexChange::Flush(_)
-        | IndexChange::SetAlias { .. }
-        | IndexChange::RemoveAlias(..) => false,
-    }
-}
-
-fn is_of_protocol_6(index: &StoredIndex) -> bool {
-    Definition::parse(index).is_ok_and(|definition| definition.needs_protocol_6())
-}
-
 impl Control {
     /// Makes a change, and gives the reachable members time to use it. Without one, returns all indexes as JSON.
     pub(crate) async fn change_indexes(&self, change: Option<IndexChange>) -> Result<String> {
@@ -173,10 +143,6 @@ impl Control {
     }
 
     async fn commit_indexes(&self, change: IndexChange) -> Result<()> {
-        self.group.state().borrow().require(Feature::Search)?;
-        if needs_protocol_6(&change) {
-            self.group.state().borrow().require(Feature::SearchOptions)?;
-        }
         match self.propose(ConfigCommand::ChangeIndexes(change)).await? {
             ConfigReply::Applied { version } => _ = self.state_with(|state| state.version >= version).await?,
             ConfigReply::Refused(why) => return Err(RequestError::Reply(why)),
@@ -190,11 +156,7 @@ impl Control {
 
     pub(crate) async fn merge_indexes_when_member(self: Arc<Self>) {
         let mut states = self.group.state();
-        while states
-            .wait_for(|state| state.members.contains_key(&self.me) && state.supports(Feature::Search))
-            .await
-            .is_ok()
-        {
+        while states.wait_for(|state| state.members.contains_key(&self.me)).await.is_ok() {
             let changing = self.indexes.changing.lock().await;
             let Err(why) = self.merge_indexes().await else { return };
             drop(changing);

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use carousel_cluster::config::{ClusterState, Feature, SettingEdits};
+use carousel_cluster::config::{ClusterState, SettingEdits};
 use carousel_cluster::controller::incarnation_of;
 use carousel_node::limits::TICK;
 use carousel_settings::scope::LOCAL_READS;
@@ -31,14 +31,13 @@ pub(super) async fn outlast_leases() {
 }
 
 impl Control {
-    /// Proposes this node's `local-reads yes` to a cluster that has stored no value, once all members support it.
+    /// Proposes this node's `local-reads yes` to a cluster that has stored no value.
     pub(crate) async fn propose_local_reads(self: Arc<Self>) {
         let mut states = self.group.state();
         loop {
             let state = states.borrow_and_update().clone();
             let is_due = self.view.settings().local_reads
                 && !state.settings.contains_key(LOCAL_READS)
-                && state.supports(Feature::LocalReads)
                 && incarnation_of(&state, self.me, self.process).is_some();
             let edits = SettingEdits::from([(LOCAL_READS.into(), Some("yes".into()))]);
             if is_due && Box::pin(self.store_settings(edits)).await.is_err() {

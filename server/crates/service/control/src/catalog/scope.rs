@@ -9,13 +9,11 @@ use std::time::Duration;
 
 use carousel_acl::DEFAULT_USER;
 use carousel_admin::control_request::acl::AclRequest;
-use carousel_cluster::config::{ClusterState, Feature, SettingEdits};
+use carousel_cluster::config::{ClusterState, SettingEdits};
 use carousel_cluster::controller::incarnation_of;
 use carousel_node::NodeView;
 use carousel_protocol::NodeId;
-use carousel_settings::scope::{
-    COMPRESS_VALUES, COMPRESSION_SETTINGS, LOCAL_READS, REQUIREPASS, SERVER_SCOPE, is_sharable,
-};
+use carousel_settings::scope::{COMPRESSION_SETTINGS, LOCAL_READS, REQUIREPASS, SERVER_SCOPE, is_sharable};
 use carousel_settings::{ServerScope, Settings, SettingsChange, password_bytes};
 use serde::{Deserialize, Serialize};
 
@@ -109,14 +107,7 @@ impl Control {
     /// Returns the values to store, if no node rejects the change.
     pub(super) async fn check_everywhere(&self, change: &SettingsChange) -> Result<SettingEdits> {
         let state = self.cluster()?;
-        state.require(Feature::ServerScope)?;
         let mut after = self.view.settings_after(change).map_err(RequestError::Reply)?;
-        if change.value_of(COMPRESS_VALUES).is_some() {
-            state.require(Feature::Compression)?;
-        }
-        if change.value_of(LOCAL_READS).is_some() {
-            state.require(Feature::LocalReads)?;
-        }
         if change.compression_setting().is_some() {
             // This makes every node publish its present sizes.
             self.stats(&state).await;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use carousel_cluster::config::{ConfigCommand, Feature};
+use carousel_cluster::config::ConfigCommand;
 
 use crate::run::Control;
 
@@ -12,7 +12,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 impl Control {
-    /// Runs for as long as the node does. During a rolling upgrade, the scripts wait for the last node.
+    /// Runs for as long as the node does.  
     pub(crate) async fn store_wide_scripts(self: Arc<Self>) {
         let unstored = &self.view.scripts.unstored;
         loop {
@@ -22,9 +22,7 @@ impl Control {
             if ids.is_empty() {
                 continue;
             }
-            let is_stored = state.supports(Feature::GuardedScripts)
-                && self.commit(ConfigCommand::AddWideScripts(ids.clone())).await.is_ok();
-            if is_stored {
+            if self.commit(ConfigCommand::AddWideScripts(ids.clone())).await.is_ok() {
                 tokio::time::sleep(PAUSE).await;
             } else {
                 ids.into_iter().for_each(|id| unstored.add(id));

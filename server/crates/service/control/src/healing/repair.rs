@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
 use anyhow::Context;
-use carousel_cluster::config::{ClusterState, Feature};
+use carousel_cluster::config::ClusterState;
 use carousel_raft::{ConfigGroup, GroupOptions, NodeHandler, OpenError};
 use carousel_wal::{DataDir, DiskStorage, RecoverError, damaged};
 
@@ -52,7 +52,7 @@ pub(crate) fn damaged_log<'e>(dir: &DataDir<DiskStorage>, error: &'e anyhow::Err
 
 /// Whether the node's slots have copies elsewhere. A member that has lost its config database too must assume so.
 pub(crate) fn can_be_refilled(dir: &DataDir<DiskStorage>, state: &ClusterState) -> bool {
-    state.supports(Feature::Healing) && state.slots.runs().iter().all(|run| run.replicas != [dir.node_id()])
+    state.slots.runs().iter().all(|run| run.replicas != [dir.node_id()])
 }
 
 /// Moves the logs of all shards, because transactions tie them together.

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use carousel_cluster::config::{ClusterState, Feature};
+use carousel_cluster::config::ClusterState;
 use carousel_node::NodeView;
 use carousel_protocol::{Incarnation, NodeId};
 use carousel_raft::ConfigGroup;
@@ -58,9 +58,6 @@ impl Witness {
 /// The other reachable members, starting after this one, so that each is a witness for equally many.
 fn candidates(group: &ConfigGroup, me: NodeId) -> Vec<NodeId> {
     let state = group.state().borrow().clone();
-    if !state.supports(Feature::Outcomes) {
-        return Vec::new();
-    }
     let unreachable = group.unreachable().borrow().clone();
     let members = state.members.range(me..).chain(state.members.range(..me)).map(|(node, _)| *node);
     members.filter(|node| *node != me && !unreachable.contains(node)).collect()

@@ -5,10 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-// Released versions have it here.
-pub use carousel_node::clients::places::ClientPlace;
-use carousel_node::clients::places::ClientPlaces;
-pub use carousel_node::clock::now;
+use carousel_node::clients::places::{ClientPlace, ClientPlaces};
 use carousel_node::{NodeView, ShardSender, ToShard};
 use carousel_protocol::ShardId;
 use carousel_settings::{DENIED, Settings};

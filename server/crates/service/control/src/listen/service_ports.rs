@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use carousel_cluster::config::{ClusterState, ConfigCommand, Feature, ServicePorts};
+use carousel_cluster::config::{ClusterState, ConfigCommand, ServicePorts};
 use carousel_settings::Settings;
 
 use crate::run::Control;
@@ -32,9 +32,7 @@ pub(crate) async fn publish(control: Arc<Control>) {
     let me = control.me;
     let own = service_ports(&control.view.settings());
     let is_due = |state: &Arc<ClusterState>| {
-        state.members.contains_key(&me)
-            && state.supports(Feature::Sentinel)
-            && state.service_ports.get(&me).copied().unwrap_or_default() != own
+        state.members.contains_key(&me) && state.service_ports.get(&me).copied().unwrap_or_default() != own
     };
     while states.wait_for(is_due).await.is_ok() {
         let _ = control.propose(ConfigCommand::SetServicePorts(me, own)).await;

@@ -25,14 +25,13 @@ use crate::catalog::error::DatabaseError;
 use crate::dispatch::PROPOSE_TIMEOUT;
 use crate::error::{RequestError, Result};
 use crate::membership::error::{CallError, FoundingError, JoinError};
+use crate::membership::founder::{HeldRequests, highest_revision};
 use crate::membership::join::{DEFAULT_REPLICAS, Newcomer};
 use crate::membership::probe::call_within;
 use crate::membership::sizes::Fill;
 use crate::membership::sizes::Measurement;
 use crate::mode_change::survey::check_lone_node;
 use crate::node_rpc::NodeStats;
-use crate::relocation::check_founder;
-use crate::relocation::member::HeldRequests;
 use crate::report::status::notes;
 use crate::run::Control;
 
@@ -131,8 +130,8 @@ impl Control {
             }
             // No key has to move, so requests simply wait until the cluster is ready for them.
             (Mode::Standalone, None) => {
-                let revision = check_founder(self, &wanted).await?;
-                let _held = HeldRequests::begin(&self.view, &self.shards, &wanted.numbers).await;
+                let revision = highest_revision(&self.shards).await?;
+                let _held = HeldRequests::begin(&self.view, &self.shards).await;
                 let create = Box::new(command_for(nodes));
                 let databases = self.view.settings().databases;
                 let command = ConfigCommand::CreateStandalone { create, databases, revision };

@@ -155,7 +155,7 @@ pub(crate) enum JoinError {
     #[error("{0}")]
     NotMet(String),
     #[error(
-        "{address} speaks peer protocol {newest}, but the cluster needs {needed}. Upgrade that node first"
+        "{address} runs {}, but the cluster needs peer protocol {needed}. Upgrade that node first", carousel_cluster::config::migrate::describe(*.newest)
     )]
     TooOld { address: String, newest: u16, needed: u16 },
     #[error(

@@ -79,7 +79,7 @@ impl Control {
                 &shares,
                 if shares.nodes.iter().all(is_kept) { Fill::All } else { Fill::Nobody },
             )?;
-            let choice = copysets::regroup(state, shares, &stats.sizes, &stats.room_for_a_step(state));
+            let choice = copysets::regroup(state, shares, &stats.sizes, &stats.room_for_a_step());
             choice.map_err(|node| Misfit::NoRoomToRegroup { address: state.address_of(node) }.into())
         })
         .await
@@ -97,7 +97,7 @@ impl Control {
             after.change_members(&MemberChange::Add(newcomer.spec.clone())).map_err(RequestError::Refused)?;
             stats.sizes.nodes.insert(newcomer.spec.id, newcomer.memory());
         }
-        let choice = copysets::rebalance(&after, &stats.sizes, &stats.room(&after));
+        let choice = copysets::rebalance(&after, &stats.sizes, &stats.room());
         stats.check_fit(&after, &choice.plan, Fill::Nobody)?;
         Ok(figures.with_choice(report(&after, &choice.plan, None, &stats), &after, &choice))
     }

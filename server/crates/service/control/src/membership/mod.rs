@@ -6,6 +6,7 @@ pub(crate) mod cluster_tools;
 pub(crate) mod create;
 pub(crate) mod error;
 pub(crate) mod failover;
+pub(crate) mod founder;
 pub(crate) mod grouping;
 pub(crate) mod join;
 pub(crate) mod meet;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use carousel_admin::control_request::RemoveOptions;
-use carousel_cluster::config::{ClusterState, ConfigCommand, ConfigReply, Feature, MemberChange, SlotRange};
+use carousel_cluster::config::{ClusterState, ConfigCommand, ConfigReply, MemberChange, SlotRange};
 use carousel_cluster::copysets::{self, Choice};
 use carousel_cluster::{moves, placement, sized};
 use carousel_protocol::NodeId;
@@ -24,7 +24,7 @@ const NEWER_STATE_TIMEOUT: Duration = Duration::from_secs(2);
 impl Control {
     pub(crate) async fn rebalance(&self, dry_run: bool) -> Result<WithDatabases<Plan>> {
         self.set_plan(dry_run, Fill::Nobody, |state, stats| {
-            Ok(copysets::rebalance(state, &stats.sizes, &stats.room(state)))
+            Ok(copysets::rebalance(state, &stats.sizes, &stats.room()))
         })
         .await
     }
@@ -106,7 +106,7 @@ impl Control {
         let is_replacement = matches!(change, MemberChange::Replace { .. });
         // An heir takes over the sets as they are, and copies that are missing must be made soon.
         let choice = match !is_replacement && down.is_empty() {
-            true => copysets::choose(&after, smallest, &stats.sizes, &stats.room(&after)),
+            true => copysets::choose(&after, smallest, &stats.sizes, &stats.room()),
             false => smallest.into(),
         };
         let planned = &choice.plan;
@@ -152,13 +152,8 @@ impl Control {
 
     /// Sets the limit if it is `expected`. Returns the limit that is in force afterwards.
     pub(crate) async fn replace_bandwidth(&self, expected: u64, limit: u64) -> Result<Bandwidth> {
-        let state = self.cluster()?;
-        if state.supports(Feature::ConditionalBandwidth) {
-            self.commit(ConfigCommand::ReplaceBandwidth { expected, limit }).await?;
-        } else if state.max_bandwidth == expected {
-            // During an upgrade, the comparison is not atomic.
-            self.commit(ConfigCommand::SetBandwidth(limit)).await?;
-        }
+        self.cluster()?;
+        self.commit(ConfigCommand::ReplaceBandwidth { expected, limit }).await?;
         self.bandwidth(None).await
     }
 

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use carousel_cluster::config::{ClusterState, ConfigCommand, Feature, MemberStatus};
+use carousel_cluster::config::{ClusterState, ConfigCommand, MemberStatus};
 use carousel_cluster::controller::incarnation_of;
 use carousel_protocol::{Incarnation, NodeId, SlotRun};
 use tokio::time::timeout;
@@ -168,9 +168,6 @@ impl Control {
 
     /// The other members that are drained, and say that they are not stopping.
     async fn drained_nodes_that_stay(&self, outlook: &Outlook) -> BTreeSet<NodeId> {
-        if !outlook.state.supports(Feature::Undrain) {
-            return BTreeSet::new();
-        }
         let is_asked = |node: &NodeId| {
             *node != self.me && outlook.is_drained(*node) && !outlook.unreachable.contains(node)
         };

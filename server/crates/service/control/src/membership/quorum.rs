@@ -31,7 +31,7 @@ impl Control {
                 self.check_ready_to_move(state)?;
                 let after = ClusterState { replicas: quorums.replicas, ..state.clone() };
                 let smallest = sized::rebalance(state, quorums.replicas, &stats.sizes);
-                let plan = copysets::choose(&after, smallest, &stats.sizes, &stats.room(state)).plan;
+                let plan = copysets::choose(&after, smallest, &stats.sizes, &stats.room()).plan;
                 stats.check_fit(state, &plan, Fill::Nobody)?;
                 targets = plan.targets;
             }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use carousel_cluster::config::{ClusterState, ConfigCommand, Feature, MemberChange};
+use carousel_cluster::config::{ClusterState, ConfigCommand, MemberChange};
 use carousel_cluster::copysets::Room;
 use carousel_cluster::placement::Plan;
 use carousel_cluster::sized::{self, NodeMemory, Sizes};
@@ -96,28 +96,27 @@ impl Measurement {
     }
 
     /// How full a plan may make a node with this limit. It keeps some headroom, unless it is no fuller than another one is now.
-    fn level_max(&self, state: &ClusterState, limit: u64, may_fill: bool) -> u64 {
+    fn level_max(&self, limit: u64, may_fill: bool) -> u64 {
         let usual = limit - headroom(limit as usize) as u64;
         let beyond = tolerance(limit as usize) as u64;
         let like_others = (limit as f64 * self.fullest().unwrap_or(0.0)) as u64;
         match may_fill {
-            _ if !state.supports(Feature::Memory) => usual,
             true => (like_others.max(limit) + beyond / 2).min(limit + beyond),
             false => like_others.clamp(usual, limit),
         }
     }
 
     /// What each node can gain up to that level.
-    pub(crate) fn room(&self, state: &ClusterState) -> Room {
+    pub(crate) fn room(&self) -> Room {
         let room = |(node, memory): (&NodeId, &NodeMemory)| {
-            Some((*node, self.level_max(state, memory.limit?, false).saturating_sub(memory.used)))
+            Some((*node, self.level_max(memory.limit?, false).saturating_sub(memory.used)))
         };
         self.sizes.nodes.iter().filter_map(room).collect()
     }
 
     /// The same for a step of a regrouping. A full node gets half of what it may exceed its limit by, because it loses as much.
-    pub(crate) fn room_for_a_step(&self, state: &ClusterState) -> Room {
-        let mut room = self.room(state);
+    pub(crate) fn room_for_a_step(&self) -> Room {
+        let mut room = self.room();
         for (node, bytes) in &mut room {
             let limit = self.sizes.nodes[node].limit.unwrap_or(0);
             *bytes = (*bytes).max(tolerance(limit as usize) as u64 / 2);
@@ -141,7 +140,7 @@ impl Measurement {
                 None if self.fullest().is_some() => return Err(Misfit::Silent { address }),
                 _ => continue,
             };
-            let room = self.level_max(state, limit, fill == Fill::All || fill == Fill::Heir(node));
+            let room = self.level_max(limit, fill == Fill::All || fill == Fill::Heir(node));
             if needed > room {
                 return Err(Misfit::TooSmall { address, needed, room });
             }
@@ -176,9 +175,7 @@ impl Control {
             }))
         };
         let mut replies = ask_all(NodeRequest::Stats).await;
-        if state.supports(Feature::Memory) {
-            replies.extend(ask_all(NodeRequest::Footprints).await);
-        }
+        replies.extend(ask_all(NodeRequest::Footprints).await);
         let mut stats = BTreeMap::new();
         let mut footprints = BTreeMap::new();
         for (node, reply) in replies {

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use carousel_cluster::config::{
-    ChangeEntry, ChangeProgress, ChangeStage, ClusterState, ModeChange, RELOCATION_DISTURBED, Transition,
+    CHANGE_DISTURBED, ChangeEntry, ChangeProgress, ChangeStage, ClusterState, ModeChange, Transition,
 };
 use carousel_cluster::pieces::{Planner, Sizes, progress_of};
 use carousel_node::ModeWork;
@@ -132,7 +132,7 @@ impl<'a> Driver<'a> {
         ask_all(control, Task::Sync).await?;
         match control.cluster()?.last_epoch == state.last_epoch {
             true => Ok(()),
-            false => Err(RequestError::Refused(RELOCATION_DISTURBED.into())),
+            false => Err(RequestError::Refused(CHANGE_DISTURBED.into())),
         }
     }
 

@@ -228,7 +228,7 @@ pub(crate) async fn drain(view: &NodeView, shards: &[ShardSender]) {
     // A thread answers between two batches, and its next batch sees that map.
     join_all(shards.iter().map(|shard| shard.ask(|_| ()))).await;
     let state = view.map().state.clone();
-    let is_changing = |number| state.databases.closed.contains(&number) || state.databases.is_paused(number);
+    let is_changing = |number| state.databases.is_paused(number);
     let began = Instant::now();
     for client in view.clients().all() {
         let is_stuck = || client.output_bytes() > 0 && client.idle_ms(clock::now()) >= STUCK_CLIENT_MS;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use carousel_cluster::config::{ChangeStage, ClusterState, RELOCATION_DISTURBED, Transition};
+use carousel_cluster::config::{CHANGE_DISTURBED, ChangeStage, ClusterState, Transition};
 use carousel_node::ModeWork;
 use carousel_shard::mode_change::{Copier, Reading};
 use tokio::sync::Notify;
@@ -73,7 +73,7 @@ impl<'a> Attempt<'a> {
         tokio::select! {
             biased;
             switched = self.copy_and_switch() => switched,
-            () = until_state(control, is_lost) => Err(RequestError::Refused(RELOCATION_DISTURBED.into())),
+            () = until_state(control, is_lost) => Err(RequestError::Refused(CHANGE_DISTURBED.into())),
         }
     }
 
@@ -171,9 +171,7 @@ impl<'a> Attempt<'a> {
         let state = self.sender.control.cluster()?;
         let change =
             state.databases.change.as_ref().filter(|it| it.attempt == self.attempt && it.is_copying());
-        change
-            .map(|it| (it.stage, it.stage_at))
-            .ok_or_else(|| RequestError::Refused(RELOCATION_DISTURBED.into()))
+        change.map(|it| (it.stage, it.stage_at)).ok_or_else(|| RequestError::Refused(CHANGE_DISTURBED.into()))
     }
 
     /// Keeps the copy current while `work` runs, because clients' writes wait if it falls behind.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use carousel_cluster::config::{
-    ChangeEntry, ChangeOptions, ClusterState, Feature, ModeChange, NO_CHANGE, WantedModes,
+    ChangeEntry, ChangeOptions, ClusterState, ModeChange, NO_CHANGE, WantedModes,
 };
 use carousel_cluster::pieces::Planner;
 use carousel_cluster::planted::planted_limit;
@@ -71,18 +71,16 @@ impl Control {
         let state = self.cluster()?;
         let goals = state.goals_for(wanted, rule);
         self.rehearse_changes(&state, (wanted, rule), options).await?;
-        if goals.len() > 1 && state.supports(Feature::Courses) {
+        if goals.len() > 1 {
             return self.take_course(wanted, rule, options).await;
         }
-        for (index, goal) in goals.into_iter().enumerate() {
+        if let Some(goal) = goals.first() {
             let began = Instant::now();
             let id = enter(self, goal.entry(&self.cluster()?.databases, options)).await?;
             tracing::info!(databases = ?goal.wanted.numbers, "changing the mode of databases while they serve");
             self.await_end(id).await?;
             if !goal.is_reached(&self.cluster()?.databases) {
-                let error =
-                    if index == 0 { DatabaseError::Cancelled } else { DatabaseError::CancelledHalfway };
-                return Err(error.into());
+                return Err(DatabaseError::Cancelled.into());
             }
             tracing::info!(ms = began.elapsed().as_millis(), "the databases have their new mode");
         }
@@ -134,7 +132,6 @@ impl Control {
     /// Takes the databases of the running change back to the mode that they had, and waits for that.
     pub(crate) async fn cancel_mode_change(&self) -> Result<Databases> {
         let state = self.cluster()?;
-        state.require(Feature::OnlineModeChange)?;
         let change =
             state.databases.change.as_ref().ok_or_else(|| RequestError::Refused(NO_CHANGE.into()))?;
         if change.is_followed {
@@ -195,7 +192,6 @@ impl Control {
 
     /// Commits an entry that only a standby takes. The caller changes keys next, so the members must have done `task` by then.
     async fn enter_as_standby(&self, entry: ChangeEntry, task: Task) -> Result<()> {
-        self.cluster()?.require(Feature::OnlineModeChange)?;
         if !ask_those_up(self, Task::Survey([].into())).await?.0.facts().is_standby {
             return Err(DatabaseError::NoStandby.into());
         }

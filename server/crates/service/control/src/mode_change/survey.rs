@@ -17,7 +17,6 @@ use super::until_state;
 use crate::catalog::error::{DatabaseError, MemoryLimit, Obstacle};
 use crate::error::Result;
 use crate::membership::sizes::footprints_here;
-use crate::node_rpc::NodeStats;
 use crate::run::Control;
 
 /// A failback that is due is worth a short wait.
@@ -26,12 +25,8 @@ const FAILBACK_PATIENCE: Duration = Duration::from_secs(3);
 const UNDIVIDED_PART: u64 = 16;
 const MIB: u64 = 1 << 20;
 
-/// Checks that nothing is known which would interrupt a copy. Returns the members' figures. `unready` finds a member that is not back
-/// in service.
-pub(crate) async fn check_members(
-    control: &Control,
-    unready: fn(&ClusterState) -> Option<NodeId>,
-) -> Result<BTreeMap<NodeId, NodeStats>> {
+/// Checks that nothing is known which would interrupt a copy.
+async fn check_members(control: &Control) -> Result<()> {
     let state = control.cluster()?;
     if state.plan.is_some() {
         return Err(Obstacle::SlotsMove.into());
@@ -45,10 +40,11 @@ pub(crate) async fn check_members(
             Some(_) => {}
         }
     }
-    let _ = timeout(FAILBACK_PATIENCE, until_state(control, |state| unready(state).is_none())).await;
-    match unready(&*control.cluster()?) {
+    let _ =
+        timeout(FAILBACK_PATIENCE, until_state(control, |state| state.member_on_standby().is_none())).await;
+    match control.cluster()?.member_on_standby() {
         Some(node) => Err(Obstacle::Failback { node: state.address_of(node) }.into()),
-        None => Ok(all_stats),
+        None => Ok(()),
     }
 }
 
@@ -106,7 +102,7 @@ impl Survey {
             return Err(Obstacle::Standby.into());
         }
         // A later failback costs only the piece that it interrupts.
-        check_members(control, ClusterState::member_on_standby).await.map(drop)
+        check_members(control).await
     }
 
     pub(super) fn rooms(&self) -> BTreeMap<NodeId, Room> {

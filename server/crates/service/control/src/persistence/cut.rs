@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use carousel_admin::control_request::Follower;
-use carousel_cluster::config::{ClusterState, Feature};
+use carousel_cluster::config::ClusterState;
 use carousel_node::ShardSender;
 use carousel_node::clock::now;
 use carousel_protocol::NodeId;
@@ -88,7 +88,6 @@ impl Control {
         let id = state.cluster_id.unwrap_or(self.me).to_string();
         let homes = state.databases.homes.clone();
         let former_ids = state.former_ids.iter().map(NodeId::to_string).collect();
-        let has_checks = state.supports(Feature::Timelines);
         let copies = state.members.len().min(state.replicas.into()).max(1) as u64;
         // The reader may not compress.
         let bytes = Some(self.view.shards.iter().map(|shard| shard.full_bytes.get()).sum::<u64>() / copies);
@@ -98,7 +97,7 @@ impl Control {
             bytes,
             bytes_max,
             former_ids,
-            has_checks,
+            has_checks: true,
             nodes,
             databases: self.view.settings().databases,
             homes,
@@ -163,7 +162,6 @@ impl Control {
         if state.cluster_id.is_none() && self.was_member || state.removed.contains(&self.me) {
             return Err(RequestError::Inactive);
         }
-        state.require(Feature::Feed)?;
         Ok(state)
     }
 

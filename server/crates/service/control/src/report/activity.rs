@@ -38,11 +38,7 @@ pub struct Activity {
     commit: Vec<(u64, u64)>,
     /// Newest first.
     slow: Vec<SlowCommand>,
-    /// The replies of older nodes end before it, and they ignore it in ours.
-    #[serde(deserialize_with = "if_present")]
     resources: Option<Resources>,
-    /// The replies of nodes before peer protocol 10 end before this field.
-    #[serde(deserialize_with = "if_present")]
     service: Option<Service>,
 }
 
@@ -104,13 +100,6 @@ struct Resources {
 /// What the data would take without compression, if any value is compressed.
 pub(crate) fn full_bytes(totals: &Totals) -> Option<u64> {
     (totals.compressed_values > 0 || totals.saved_bytes > 0).then_some(totals.full_bytes)
-}
-
-/// Reads a field that a later version has added at the end of a reply.
-pub(crate) fn if_present<'de, D: serde::Deserializer<'de>, T: Deserialize<'de>>(
-    rest: D,
-) -> Result<Option<T>, D::Error> {
-    Ok(Option::deserialize(rest).unwrap_or(None))
 }
 
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]

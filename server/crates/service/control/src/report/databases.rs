@@ -81,7 +81,7 @@ pub(crate) struct DatabaseFigures {
     rates: BTreeMap<u16, f64>,
     /// The nodes whose keys are in `usage`.
     counted: BTreeSet<NodeId>,
-    /// The nodes whose requests are in `rates`. Nodes of version 0.3.0 report none.
+    /// The nodes whose requests are in `rates`.  
     rated: BTreeSet<NodeId>,
     /// The nodes whose copies may lack writes.
     behind: BTreeSet<NodeId>,
@@ -214,16 +214,15 @@ impl DatabaseFigures {
                 run.filter(|_| !is_spread).map_or(all_slots, |run| self.coverage(std::slice::from_ref(run)));
             let usage = self.usage.get(&number).copied().unwrap_or_default();
             let rate = self.rates.get(&number).copied();
-            let database_state =
-                if state.databases.closed.contains(&number) || state.databases.split_of(number).is_some() {
-                    State::ChangingMode
-                } else if target.is_some() || is_spread && !targets.is_empty() {
-                    State::Moving
-                } else if coverage.copies < copies_wanted {
-                    State::LacksACopy
-                } else {
-                    State::Served
-                };
+            let database_state = if state.databases.split_of(number).is_some() {
+                State::ChangingMode
+            } else if target.is_some() || is_spread && !targets.is_empty() {
+                State::Moving
+            } else if coverage.copies < copies_wanted {
+                State::LacksACopy
+            } else {
+                State::Served
+            };
             DatabaseReport {
                 number,
                 slot: home.map(SlotId::get),

@@ -1,13 +1,11 @@
 //! How a [`Listing`] travels between nodes.
 //!
-//! Nodes of version 0.5.0 know only the first fields of a lock and of its entries. So the later fields follow the whole listing, where
-//! those nodes do not look.
+//! The first fields of each lock and of its entries come first. The other fields follow the whole listing.
 
 use carousel_protocol::SlotId;
 use carousel_protocol::locks::{ListedEntry, ListedLock};
 use serde::{Deserialize, Serialize};
 
-use super::activity::if_present;
 use super::locks::{Found, Listing};
 
 #[derive(Serialize, Deserialize)]
@@ -16,7 +14,6 @@ pub(super) struct SentListing {
     stop: Option<u64>,
     led: Vec<SlotId>,
     /// In the order of `locks`.
-    #[serde(deserialize_with = "if_present")]
     details: Option<Vec<LockDetails>>,
 }
 
@@ -140,19 +137,19 @@ impl LockDetails {
 mod tests {
     use super::*;
 
-    /// A listing of the lock `k` with one holder, as version 0.5.0 encodes it.
-    const RELEASED: &[u8] = b"\x01\x03\x01k\x01k\x00\x01\x00\x01\x09\x01s\x01m\x00\x64\x00\x00\x00\x00";
+    /// A listing of the lock `k` with one holder, without its details.
+    const FIRST_FIELDS: &[u8] = b"\x01\x03\x01k\x01k\x00\x01\x00\x01\x09\x01s\x01m\x00\x64\x00\x00\x00\x00";
 
     #[test]
-    fn a_listing_has_its_details_behind_what_released_nodes_read() {
-        let mut listing: Listing = postcard::from_bytes(RELEASED).unwrap();
+    fn a_listing_has_its_details_behind_the_first_fields() {
+        let mut listing: Listing = postcard::from_bytes(&[FIRST_FIELDS, &[0]].concat()).unwrap();
         let lock = &mut listing.locks[0].lock;
         assert_eq!((lock.holders[0].token, lock.holders[0].ttl_ms, lock.held_ms), (9, 100, None));
         lock.held_ms = Some(5);
         lock.holders[0].host = Some("web-1".into());
 
         let sent = postcard::to_stdvec(&listing).unwrap();
-        assert!(sent.starts_with(RELEASED));
+        assert!(sent.starts_with(FIRST_FIELDS));
         assert_eq!(postcard::from_bytes::<Listing>(&sent).unwrap(), listing);
     }
 }

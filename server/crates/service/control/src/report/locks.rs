@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use carousel_admin::control_request::{LockCursor, LocksRequest};
-use carousel_cluster::config::Feature;
 use carousel_commands::list_locks;
 use carousel_node::ShardSender;
 use carousel_protocol::locks::{ListedLock, LockPage};
@@ -108,7 +107,6 @@ pub(crate) async fn listing_here(shards: &[ShardSender], cursor: u64, count: usi
 impl Control {
     pub(crate) async fn locks(&self, request: LocksRequest) -> Result<LockPage> {
         let map = self.view.map();
-        map.state.require(Feature::VisibleLocks)?;
         let others = map.state.members.keys().copied().filter(|node| *node != self.me);
         let nodes: Vec<_> = others.chain([self.me]).collect();
         let listings = join_all(nodes.iter().map(|node| self.listing_of(*node, request))).await;

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use carousel_cluster::config::Feature;
 use carousel_protocol::Database;
 use carousel_protocol::prefixes::{PrefixCost, ShardingCosts};
 
@@ -18,7 +17,6 @@ impl Control {
     /// Asks the members that are up.
     pub(crate) async fn sharding_costs(&self) -> Result<ShardingCosts> {
         let state = self.cluster()?;
-        state.require(Feature::ShardingCosts)?;
         let request = NodeRequest::ShardingCosts;
         let map = self.view.map();
         let members = state.members.keys().filter(|node| !map.unreachable.contains(node));

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use carousel_cluster::config::{ClusterState, Feature, MemberStatus};
+use carousel_cluster::config::{ClusterState, MemberStatus};
 use carousel_node::metrics::MoveFigures;
 use carousel_protocol::admin::{
     DownRange, HealthReport, LocalReads, MovePace, Moves, NodeStatus, Progress, ReplicaLag, Status,
@@ -62,9 +62,7 @@ impl Control {
 
     async fn move_pace(&self) -> Option<MovePace> {
         let state = self.group.state().borrow().clone();
-        if state.plan.is_none() || !state.supports(Feature::Pacing) {
-            return None;
-        }
+        state.plan.as_ref()?;
         let asked = state.members.keys().map(|&node| async move {
             match ask(&self.group, node, &NodeRequest::MoveFigures, STATS_TIMEOUT).await {
                 Ok(NodeReply::MoveFigures(figures)) => figures,

@@ -85,7 +85,10 @@ async fn tell_progress(view: &NodeView) {
 }
 
 /// Completes when a signal or SHUTDOWN asks the node to stop.
-async fn told_to_stop(mailbox: &mut mpsc::UnboundedReceiver<ToControl>, signals: &mut StopSignals) {
+pub(super) async fn told_to_stop(
+    mailbox: &mut mpsc::UnboundedReceiver<ToControl>,
+    signals: &mut StopSignals,
+) {
     loop {
         tokio::select! {
             () = signals.any() => return,

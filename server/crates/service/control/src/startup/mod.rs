@@ -6,6 +6,7 @@ pub(crate) mod identity;
 pub mod load;
 pub(crate) mod loading;
 pub(crate) mod lone_history;
+pub(crate) mod migrate;
 pub(crate) mod notes;
 pub mod refusal;
 pub mod restart;

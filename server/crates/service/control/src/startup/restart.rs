@@ -35,11 +35,11 @@ impl Handover {
         Ok([serde_json::to_vec(&self.live_values)?, postcard::to_allocvec(&self.inputs)?].join(&b'\n'))
     }
 
-    /// Version 0.2.0 writes only the first line. Errors are dropped, because they may quote a password.
+    ///   Errors are dropped, because they may quote a password.
     fn decode(bytes: &[u8]) -> Option<Self> {
         let mut parts = bytes.splitn(2, |byte| *byte == b'\n');
         let live_values = serde_json::from_slice(parts.next()?).ok()?;
-        let inputs = parts.next().map(postcard::from_bytes).transpose().ok()?.unwrap_or_default();
+        let inputs = postcard::from_bytes(parts.next()?).ok()?;
         Some(Self { live_values, inputs })
     }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use carousel_cluster::config::{ClusterState, ConfigCommand, PEER_VERSION, PEER_VERSION_MIN};
+use carousel_cluster::config::{ClusterState, ConfigCommand, PEER_VERSION};
 use carousel_protocol::NodeId;
 
 use crate::membership::error::JoinError;
@@ -56,8 +56,6 @@ impl Control {
             }
             match ask(&self.group, node, &NodeRequest::PeerVersion, ANSWER_TIMEOUT).await {
                 Ok(NodeReply::PeerVersion(version)) => (node, Some(version)),
-                // Protocol 2 does not have the question.
-                Ok(NodeReply::NotUnderstood(_)) => (node, Some(PEER_VERSION_MIN)),
                 Ok(_) | Err(_) => (node, None),
             }
         });
@@ -116,11 +114,10 @@ mod tests {
             check_newcomer(state, "a:1", &Probe { peer_protocol, peer_protocol_max, ..Probe::default() })
                 .map_err(|error| error.to_string())
         };
-        assert_eq!(check(&cluster(None), 2, 0), Ok(()));
-        assert_eq!(check(&cluster(None), 2, 3), Ok(()));
-        assert_eq!(check(&cluster(Some(3)), 3, 4), Ok(()));
-        assert!(check(&cluster(None), 3, 4).unwrap_err().ends_with("Upgrade the cluster first"));
-        assert!(check(&cluster(Some(3)), 2, 0).unwrap_err().ends_with("Upgrade that node first"));
-        assert!(check(&ClusterState::default(), 2, 0).is_err(), "a new cluster uses the newest protocol");
+        assert_eq!(check(&cluster(Some(10)), 2, 10), Ok(()));
+        assert_eq!(check(&cluster(Some(10)), 10, 11), Ok(()));
+        assert!(check(&cluster(Some(10)), 11, 12).unwrap_err().ends_with("Upgrade the cluster first"));
+        assert!(check(&cluster(Some(10)), 2, 9).unwrap_err().ends_with("Upgrade that node first"));
+        assert!(check(&ClusterState::default(), 2, 9).is_err(), "a new cluster uses the newest protocol");
     }
 }

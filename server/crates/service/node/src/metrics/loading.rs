@@ -11,6 +11,7 @@ pub struct Loading {
     total_bytes: AtomicU64,
     loaded_bytes: AtomicU64,
     loaded_keys: AtomicU64,
+    obstacle: parking_lot::Mutex<Option<String>>,
 }
 
 impl Loading {
@@ -28,6 +29,17 @@ impl Loading {
     /// Between [`Self::begin`] and [`Self::end`].
     pub fn is_active(&self) -> bool {
         self.is_active.load(Ordering::Acquire)
+    }
+
+    /// Sets the error that requests get instead of `LOADING`, while the node cannot begin to read.
+    pub fn set_obstacle(&self, error: Option<String>) {
+        *self.obstacle.lock() = error;
+    }
+
+    /// See [`Self::set_obstacle`].
+    #[cold]
+    pub fn obstacle(&self) -> Option<String> {
+        self.obstacle.lock().clone()
     }
 
     /// The process is to stop: whoever reads gives up soon.

@@ -73,7 +73,7 @@ pub fn obstacle_of_session(tables: &Tables, id: SessionId) -> Option<String> {
         }
         None => {
             let key = keys.next().map(|key| format!(", and has the key '{}'", key.escape_ascii()));
-            format!("was opened before all nodes were upgraded{}", key.unwrap_or_default())
+            format!("was opened by version 0.3.0 or older{}", key.unwrap_or_default())
         }
     };
     Some(format!("session {} of database {} {why}", session::text_of(id.slot, id.revision), id.database))

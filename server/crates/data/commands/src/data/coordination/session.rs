@@ -9,10 +9,9 @@
 //! | 14 to 61 | the lower bits of the revision that opened it, which repeat after nine years |
 //! | 0 to 13 | the slot |
 //!
-//! In a cluster with nodes of version 0.3.0, the number is the revision, and the slot is the one that stores it. Such a session is
+//! In a session that version 0.3.0 or older has stored, the number is the revision, and the slot is the one that stores it. Such a session is
 //! *pinned*: it cannot move.
 
-use carousel_protocol::feature::Feature;
 use carousel_protocol::resp::Argv;
 use carousel_protocol::{Database, SlotId, key_slot};
 use carousel_store::{HashRef, SetRef};
@@ -304,22 +303,17 @@ pub(super) fn open(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     }
     let pid = pid.map(|pid| number_from(pid, 0)).transpose()?;
     let owner = Owner { address: address.map(Vec::from), host: host.map(Vec::from), pid };
-    // An older node would leave the item behind when the session ends.
-    let stores_owner =
-        owner != Owner::default() && exec.tables.write_rules.require(Feature::SessionOwners).is_ok();
     let ttl_ms = u32::try_from(integer(argv.get(2))?).ok().filter(|ms| SESSION_TTL_MS.contains(ms));
     let ttl_ms = ttl_ms.ok_or(CommandError::Argument("the ttl must be from 1000 to 600000 milliseconds"))?;
     reserve(exec, host.or(address))?;
     let mut state = Writer::of(exec);
-    let id = match state.unique_revision() {
-        revision if state.tables.coordination.pins_sessions => revision,
-        revision => MOVABLE | ((revision << SLOT_BITS) % MOVABLE) | u64::from(key_slot(argv.get(1)).get()),
-    };
+    let revision = state.unique_revision();
+    let id = MOVABLE | ((revision << SLOT_BITS) % MOVABLE) | u64::from(key_slot(argv.get(1)).get());
     state.store_session(id, &Session { ttl_ms, acknowledged: 0, reply_bytes: 0, finished_locks: Vec::new() });
     if no_flush.is_some() {
         state.store(&state.name(NO_FLUSH, &id.to_be_bytes()), &true);
     }
-    if stores_owner {
+    if owner != Owner::default() {
         state.store(&state.name(OWNER, &id.to_be_bytes()), &owner);
     }
     state.change_timer(id, TimerChange::Restart(ttl_ms));

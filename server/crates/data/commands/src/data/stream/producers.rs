@@ -102,7 +102,7 @@ impl Sent<'_> {
         reserved: &mut usize,
     ) -> Result<(), CommandError> {
         let producers = stream_again(exec, at, key).and_then(Stream::producers);
-        let before = idempotence_of(producers, exec.tables.write_rules.window);
+        let before = idempotence_of(producers, exec.tables.producer_window);
         let mut oldest = RowsBuf::<StreamId>::default();
         if let Some(held) = producers.and_then(|all| all.by_name().get(self.producer))
             && held.entry_of(&self.name).is_none()
@@ -128,7 +128,7 @@ fn idempotence_of(producers: Option<&Producers>, default: Window) -> Idempotence
 /// messages.
 pub(super) fn xcfgset(exec: &mut Exec<'_>, argv: Argv<'_>) -> StreamOutcome {
     let (at, key) = exec.first_key(argv);
-    let default = exec.tables.write_rules.window;
+    let default = exec.tables.producer_window;
     let before =
         idempotence_of(find_stream!(exec, at, key)?.ok_or(CommandError::NoSuchKey)?.producers(), default);
     let mut duration_s = None;

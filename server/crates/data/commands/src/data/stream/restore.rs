@@ -15,8 +15,6 @@ pub(in crate::data) struct StreamEffects {
     consumer: Vec<u8>,
     deliveries: RowsBuf<Delivery>,
     releases: RowsBuf<Release>,
-    /// Whether the stream has producers or released entries.
-    pub(in crate::data) has_extras: bool,
 }
 
 impl StreamEffects {
@@ -44,15 +42,11 @@ impl StreamEffects {
                 None
             }
             StreamPart::Released(release) => {
-                self.has_extras = true;
                 self.releases.push(release);
                 None
             }
             StreamPart::Message(message) => Some(StreamChange::Remember(message)),
-            StreamPart::Idempotence(idempotence) => {
-                self.has_extras = true;
-                Some(StreamChange::Idempotence(idempotence))
-            }
+            StreamPart::Idempotence(idempotence) => Some(StreamChange::Idempotence(idempotence)),
             StreamPart::Header(header) => {
                 self.flush(key, out);
                 Some(StreamChange::Header(header))

@@ -1,6 +1,5 @@
 //! Idempotent producers and released entries. `tests/compat` compares their replies with those of Redis.
 
-use carousel_protocol::feature::{Feature, NeedsUpgrade};
 use carousel_protocol::resp::Reply;
 
 use super::{START_MS, TestShard};
@@ -62,17 +61,4 @@ fn released_entries_are_delivered_first_and_in_the_order_of_their_release_also_a
             XADD {key} IDMPAUTO p * b 5 a 4 => {sent}"#
         ));
     }
-}
-
-#[test]
-fn all_of_it_is_refused_while_a_node_could_not_read_it() {
-    let mut shard = TestShard::new();
-    send(&mut shard, 0, 0);
-    let Reply::Bulk(payload) = shard.reply(&[b"DUMP", b"s"]) else { panic!("no payload") };
-    shard.tables.write_rules.peer_version = Some(8);
-    let refusal = format!("ERR {}", NeedsUpgrade { feature: Feature::QueueCommands, current: 8 });
-    for line in ["INCREX n", "XADD s IDMP p m * a 1", "XCFGSET s IDMP-MAXSIZE 1", "XNACK s g FAIL IDS 1 1"] {
-        assert_eq!(shard.run(line), format!("-{refusal}"));
-    }
-    assert_eq!(shard.reply(&[b"RESTORE", b"copy", b"0", &payload]), Reply::Error(refusal));
 }

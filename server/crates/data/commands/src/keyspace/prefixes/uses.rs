@@ -142,7 +142,7 @@ impl Watched {
         Self { watched_ms, ..Self::default() }
     }
 
-    /// From the uses alone, as nodes of version 0.5.0 tell them. They may have any cost, and any prefix may be missing from
+    /// From the uses alone. They may have any cost, and any prefix may be missing from
     /// incomplete ones.
     pub fn of_uses(watched_ms: u64, uses: BTreeMap<String, PrefixUses>, is_incomplete: bool) -> Self {
         let known = |(prefix, uses)| (prefix, Known { uses, is_frequent: true, ..Known::default() });

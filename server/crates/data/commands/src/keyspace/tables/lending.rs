@@ -35,7 +35,7 @@ impl Tables {
         self.access.imitate(&owner.access);
         self.modes.freeze_like(&owner.modes);
         self.observed.prefixes.clone_from(&owner.observed.prefixes);
-        self.write_rules.clone_from(&owner.write_rules);
+        self.producer_window = owner.producer_window;
     }
 
     /// Moves the users' tables of these slots to `borrower`. Coordination state stays here.

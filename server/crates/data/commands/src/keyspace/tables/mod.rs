@@ -35,7 +35,6 @@ use super::sampler::Sampler;
 use super::slot_set::SlotSet;
 use super::volatile::VolatileSlots;
 
-use super::write_rules::WriteRules;
 use crate::effect::{Effect, EffectSink};
 
 /// Where a key is: what every access begins with.
@@ -113,8 +112,8 @@ pub struct Tables {
     /// See [`Self::bytes_max`].
     bytes_max: usize,
     observed: Observed,
-    /// What commands may write.
-    pub write_rules: WriteRules,
+    /// What a stream remembers of its producers, unless `XCFGSET` says otherwise.
+    pub producer_window: carousel_store::Window,
     /// What the running command has done to coordination state.
     pub coordination: CoordinationWork,
     /// Finds the busiest keys and slots.
@@ -164,7 +163,7 @@ impl Tables {
             is_read_only: false,
             bytes_max: usize::MAX,
             observed: Observed::default(),
-            write_rules: WriteRules::default(),
+            producer_window: Default::default(),
             coordination: CoordinationWork::default(),
             sampler: Sampler::new(hasher.hash(b"sampler")),
             hasher,

@@ -1,13 +1,6 @@
 //! Sessions with `NOFLUSH`.
 
-use std::sync::Arc;
-
-use carousel_cluster::config::{ConfigCommand, apply};
-use carousel_protocol::{Incarnation, NodeId};
-
 use super::*;
-use crate::fixture::cluster_of;
-use crate::testing::{shard_of, write_log};
 
 const FLUSHES: [&str; 5] = ["FLUSHDB", "FLUSHALL", "FLUSHDB ASYNC", "FLUSHALL SYNC", "SWAPDB 0 1"];
 
@@ -104,25 +97,5 @@ fn endsessions_ends_them_and_bad_options_change_nothing() {
         assert_eq!(node.run(flush), "OK");
         node.check("CO.PING {a} $s => -NOSESSION\nDBSIZE => 0");
         assert_eq!(node.state_len(), 1);
-    }
-}
-
-#[test]
-fn the_option_waits_for_the_last_upgrade() {
-    let me = NodeId([1; 20]);
-    let mut state = cluster_of(&[me], 1, 1);
-    let mut shard = shard_of(me);
-    for version in [7, 8] {
-        apply(&mut state, &ConfigCommand::RaisePeerVersion(version));
-        shard.apply_map(Arc::new(state.clone()), Some(Incarnation(1)));
-        write_log(&mut shard);
-        let admit = |line| {
-            let command = crate::testing::request(line);
-            command.spec.feature_for(command.argv()).map_or(Ok(()), |feature| shard.config.require(feature))
-        };
-        assert_eq!([admit("CO.OPEN key 1000"), admit("FLUSHALL ASYNC")], [Ok(()), Ok(())]);
-        assert_eq!(admit("FLUSHALL ENDSESSIONS"), admit("CO.OPEN key 1000 NOFLUSH"));
-        let admitted = format!("{:?}", admit("CO.OPEN key 1000 NOFLUSH"));
-        assert_eq!(admitted.contains("ERR Sessions with NOFLUSH need peer protocol 8"), version == 7);
     }
 }

@@ -2,7 +2,7 @@
 
 use carousel_acl::file::Definitions;
 use carousel_acl::{DEFAULT_USER, RuleError, User};
-use carousel_cluster::config::{ClusterState, Feature, NeedsUpgrade, StoredUser, UserEdits, Users};
+use carousel_cluster::config::{StoredUser, UserEdits, Users};
 use carousel_protocol::NodeId;
 use carousel_runtime::random::random_bytes;
 use sha2::{Digest as _, Sha256};
@@ -66,13 +66,6 @@ pub(super) fn between(users: &Users, before: &Definitions, after: &Definitions) 
 pub(super) fn merge(users: &Users, own: &Users) -> UserEdits {
     let missing = own.by_name.iter().filter(|(name, _)| !users.by_name.contains_key(*name));
     missing.map(|(name, user)| (name.clone(), Some(user.clone()))).collect()
-}
-
-/// Refuses rules that some member may be unable to read. That member would disable the user.
-pub(super) fn require_features(state: &ClusterState, edits: &UserEdits) -> Result<(), NeedsUpgrade> {
-    let Err(error) = state.require(Feature::DatabaseRules) else { return Ok(()) };
-    let mut users = edits.values().flatten().filter_map(|stored| User::from_stored(&stored.rules).ok());
-    if users.any(|user| user.has_database_rules()) { Err(error) } else { Ok(()) }
 }
 
 pub(super) fn definitions(users: &Users) -> Definitions {

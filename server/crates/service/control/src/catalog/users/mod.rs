@@ -244,7 +244,6 @@ impl UserStore {
             self.commit(UserChange::default()).await?;
             let mut users = self.stored();
             let change = change_of(&users)?;
-            edits::require_features(&self.state(), &change.edits)?;
             // An entry that is too big must not reach the log.
             users.apply(&change).map_err(StoreError::Refused)?;
             let count = change.edits.len();
@@ -309,8 +308,6 @@ impl UserStore {
         if *declared == local.declared {
             return Ok(());
         }
-        // This is tried again until an upgrade ends, and each call of `change` commits an entry.
-        edits::require_features(&self.state(), &on_disk.edits_of_declared(&self.stored()))?;
         if local.is_copy && local.declared.contains_key(DEFAULT_USER) && !declared.contains_key(DEFAULT_USER)
         {
             tracing::warn!(

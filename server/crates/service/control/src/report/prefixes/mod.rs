@@ -6,7 +6,6 @@ mod summary;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use carousel_cluster::config::Feature;
 use carousel_commands::keyspace::prefixes::{PrefixSample, Watched};
 use carousel_node::{NodeView, ShardSender};
 use carousel_protocol::Database;
@@ -31,7 +30,7 @@ pub struct Findings {
     uses: Option<BareUses>,
 }
 
-/// The part of a [`Watched`] that nodes of version 0.5.0 send and decode.
+/// The part of a [`Watched`] that the primary of a home sends with its findings.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 struct BareUses {
     watched_ms: u64,
@@ -103,8 +102,6 @@ fn findings_of(core: &mut Shard, database: Database, wanted: &[String]) -> Optio
 impl Control {
     /// The summaries of the databases in use. Those without a home are left out unless some prefix is `wanted`.
     pub(crate) async fn prefixes(&self, wanted: Vec<String>) -> Result<Vec<PrefixSummary>> {
-        let state = self.view.map().state.clone();
-        state.require(Feature::Prefixes)?;
         let mut all = AllFindings::new();
         for reply in self.ask_reachable(&NodeRequest::Prefixes(wanted.clone())).await {
             if let NodeReply::Prefixes(findings) = reply {
@@ -112,13 +109,11 @@ impl Control {
             }
         }
         let mut shared = AllWatched::new();
-        if state.supports(Feature::SharedPrefixUses) {
-            for reply in self.ask_reachable(&NodeRequest::PrefixUses).await {
-                let NodeReply::PrefixUses(more) = reply else { continue };
-                for (number, watched) in more {
-                    shared.entry(number).or_default().merge(&watched);
-                    all.entry(number).or_default();
-                }
+        for reply in self.ask_reachable(&NodeRequest::PrefixUses).await {
+            let NodeReply::PrefixUses(more) = reply else { continue };
+            for (number, watched) in more {
+                shared.entry(number).or_default().merge(&watched);
+                all.entry(number).or_default();
             }
         }
         let summaries = all.into_iter().map(|(number, Findings { sample, uses })| {

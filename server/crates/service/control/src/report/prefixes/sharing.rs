@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use carousel_cluster::config::{ClusterState, Feature};
+use carousel_cluster::config::ClusterState;
 use carousel_commands::keyspace::prefixes::Watched;
 use carousel_node::prefix_watches::{self, Progress};
 use carousel_node::{NodeView, ShardSender};
@@ -67,7 +67,7 @@ impl Control {
         let mut told = AllTold::new();
         loop {
             let state = states.borrow_and_update().clone();
-            if state.members.len() > 1 && state.supports(Feature::SharedPrefixUses) {
+            if state.members.len() > 1 {
                 self.tell_copies(&state, &mut told).await;
             }
             sleep(PAUSE).await;

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
-use carousel_cluster::config::Feature;
 use carousel_node::NodeView;
 use carousel_node::metrics::{Times, Totals};
 use serde::{Deserialize, Serialize};
@@ -15,7 +14,7 @@ use crate::run::Control;
 /// The width of the console's charts.
 const SPAN: Duration = Duration::from_secs(300);
 
-/// One second of a node. Released versions exchange this layout, so it gets no more fields.
+/// One second of a node. It is part of the peer protocol.
 #[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Point {
     /// How long ago it ended. The nodes' clocks need not agree.
@@ -45,8 +44,7 @@ pub struct ServicePoint {
 pub(crate) struct ChartPoint {
     #[serde(flatten)]
     point: Point,
-    /// `None` for another node while the cluster's peer protocol lacks [`Feature::ClientLatency`].
-    service: Option<ServicePoint>,
+    service: ServicePoint,
 }
 
 /// What a node has counted since its start.
@@ -129,12 +127,7 @@ fn percentile(times: &Times, percent: f64) -> Option<u64> {
 impl Control {
     /// The history of each member that answers, by its id.
     pub(crate) async fn history(&self) -> BTreeMap<String, Vec<ChartPoint>> {
-        let is_supported = self.view.map().state.supports(Feature::ClientLatency);
-        let question = if is_supported { Question::ServiceHistory } else { Question::History };
-        let mut answers = BTreeMap::from_iter(self.ask_members(question).await);
-        if !is_supported {
-            answers.insert(self.me, Some(self.usage.answer(Question::ServiceHistory).await));
-        }
+        let answers = self.ask_members(Question::ServiceHistory).await;
         let histories =
             answers.into_iter().filter_map(|(node, answer)| Some((node.to_string(), chart_points(answer?)?)));
         histories.collect()
@@ -142,13 +135,6 @@ impl Control {
 }
 
 fn chart_points(answer: Answer) -> Option<Vec<ChartPoint>> {
-    match answer {
-        Answer::History(points) => {
-            Some(points.into_iter().map(|point| ChartPoint { point, service: None }).collect())
-        }
-        Answer::ServiceHistory(points) => Some(
-            points.into_iter().map(|(point, service)| ChartPoint { point, service: Some(service) }).collect(),
-        ),
-        Answer::Top(_) | Answer::Slots(_) | Answer::DatabaseRates(_) => None,
-    }
+    let Answer::ServiceHistory(points) = answer else { return None };
+    Some(points.into_iter().map(|(point, service)| ChartPoint { point, service }).collect())
 }

@@ -11,9 +11,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use carousel_cluster::config::Feature;
 use carousel_node::{NodeView, ShardSender};
-use carousel_protocol::{NodeId, SlotId};
+use carousel_protocol::{NodeId, Retired, SlotId};
 use carousel_runtime::cadence::next_tick;
 use carousel_shard::Shard;
 use parking_lot::Mutex;
@@ -40,11 +39,11 @@ pub enum Question {
     Top(usize),
     /// All slots that have keys or requests.
     Slots,
-    /// Its last minutes.
-    History,
+    #[doc(hidden)]
+    Retired2(Retired),
     /// The requests per second of each database that has had any lately.
     DatabaseRates,
-    /// As [`Self::History`], with how it has served its clients. Needs [`Feature::ClientLatency`].
+    /// Its last minutes, with how it has served its clients.
     ServiceHistory,
 }
 
@@ -54,7 +53,8 @@ pub enum Answer {
     Top(NodeTop),
     /// `None` if a shard has not answered.
     Slots(Option<Vec<SlotUsage>>),
-    History(Vec<Point>),
+    #[doc(hidden)]
+    Retired2(Retired),
     DatabaseRates(BTreeMap<u16, f32>),
     ServiceHistory(Vec<(Point, ServicePoint)>),
 }
@@ -145,7 +145,6 @@ impl Usage {
                 let (slots, is_whole) = self.slots().await;
                 Answer::Slots(is_whole.then_some(slots))
             }
-            Question::History => Answer::History(self.history.lock().points()),
             Question::ServiceHistory => Answer::ServiceHistory(self.history.lock().points_with_service()),
             Question::DatabaseRates => Answer::DatabaseRates(self.database_rates.lock().all()),
         }
@@ -182,7 +181,7 @@ impl Control {
             if node == self.me {
                 return (node, Some(self.usage.answer(question).await));
             }
-            if map.unreachable.contains(&node) || !map.state.supports(Feature::Balance) {
+            if map.unreachable.contains(&node) {
                 return (node, None);
             }
             match ask(&self.group, node, &NodeRequest::Usage(question), NODE_TIMEOUT).await {

@@ -1,6 +1,6 @@
 //! `CAROUSEL REBALANCE BY`: measures all slots, plans and commits.
 
-use carousel_cluster::config::{ClusterState, ConfigCommand, Feature};
+use carousel_cluster::config::{ClusterState, ConfigCommand};
 use carousel_cluster::measured::{self, Measured};
 use carousel_protocol::balance::{IndivisibleSlot, Measure, MeasuredPlan, NodeAmount};
 use carousel_protocol::{NodeId, SlotId};
@@ -26,7 +26,6 @@ impl Control {
         dry_run: bool,
     ) -> Result<WithDatabases<MeasuredPlan>> {
         let state = self.cluster()?;
-        state.require(Feature::Balance)?;
         self.check_ready_to_move(&state)?;
         let (slots, stats, figures) =
             tokio::join!(self.measure_slots(&state), self.measure(&state), self.database_figures(&state));

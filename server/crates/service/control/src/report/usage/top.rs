@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use carousel_cluster::config::Feature;
 use carousel_protocol::SlotId;
 use carousel_protocol::balance::{BusyKey, KeyPlace, LargeKey, SlotFigures, TOP_COUNT_MAX, Top, key_text};
 use serde::{Deserialize, Serialize};
@@ -63,7 +62,6 @@ impl Usage {
 impl Control {
     pub(crate) async fn top(&self, count: usize) -> Result<Top> {
         let state = self.view.map().state.clone();
-        state.require(Feature::Balance)?;
         let address = |node| match state.members.contains_key(&node) {
             true => state.address_of(node),
             false => self.view.own_address(),

@@ -23,7 +23,7 @@ const HEADER_BYTES: usize = 9;
 const EVENT: u8 = 2;
 const REQUEST: u8 = 3;
 
-/// The longest batch that a node takes: a full outbox of peer protocol 8, and the longest message.
+/// The longest batch that a node takes: a full outbox, and the longest message.
 const BATCH_BYTES_MAX: usize =
     super::outbox::FULL_BYTES + 2 * HEADER_BYTES + 2 * limits::BULK_BYTES_MAX as usize;
 

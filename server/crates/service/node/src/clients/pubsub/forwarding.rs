@@ -22,8 +22,8 @@ pub(super) struct Forwarding {
 }
 
 impl PubSub {
-    /// Keeps one shared outbox for each of `nodes`, and closes the others. Returns the new ones, which need a sender.
-    pub fn set_peers(&self, nodes: &BTreeSet<NodeId>) -> Vec<(NodeId, Arc<Outbox>)> {
+    /// Keeps one shared outbox for each of `nodes`, and closes the others. The new ones are left to the caller of [`Self::next_outbox`].
+    pub fn set_peers(&self, nodes: &BTreeSet<NodeId>) {
         self.forwarding.assemblies.lock().retain(|(node, _), _| nodes.contains(node));
         let outboxes = &mut self.state.write().outboxes;
         outboxes.iter().filter(|(node, _)| !nodes.contains(node)).for_each(|(_, outbox)| outbox.close());
@@ -31,12 +31,7 @@ impl PubSub {
         let missing = nodes.iter().filter(|node| !outboxes.contains_key(node));
         let new: Vec<(NodeId, Arc<Outbox>)> = missing.map(|node| (*node, Arc::default())).collect();
         outboxes.extend(new.iter().cloned());
-        new
-    }
-
-    /// Leaves a shared outbox to the caller of [`Self::next_outbox`].
-    pub fn hand_over(&self, node: NodeId, outbox: Arc<Outbox>) {
-        self.forwarding.unattended.lock().push((node, outbox));
+        self.forwarding.unattended.lock().extend(new);
         self.forwarding.has_unattended.notify_one();
     }
 

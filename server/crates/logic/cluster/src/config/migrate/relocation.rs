@@ -1,40 +1,38 @@
-//! A *relocation* is the change of mode of peer protocol 7: writes wait while all keys are copied. A cluster with nodes of version
-//! 0.3.0 needs it. Later ones use a [`super::ModeChange`], except to create a standalone cluster from empty nodes.
+//! The changes of mode of versions before 0.4.0, as far as their entries change the state.
 //!
-//! One entry, [`RelocationChange::Switch`], decides between the old modes and the new ones. Before it, no key of the old
-//! layout is touched. After it or an abort, the keys of the other layout are deleted.
+//! At first only an empty database could change: it was closed, counted, and set. Version 0.3.0 had the *relocation*, in which writes
+//! waited while all keys were copied. One entry, [`RelocationChange::Switch`], decided between the old modes and the new ones. Before it,
+//! no key of the old layout was touched. So the modes in the state are right at every stage, and the keys of the other layout are strays.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use carousel_protocol::{Database, Epoch, NodeId, SlotId, SlotRun};
+use carousel_protocol::mode_change::{ChangeLayout, Split};
+use carousel_protocol::{Epoch, NodeId, SlotId};
 use serde::{Deserialize, Serialize};
 
-use super::{ClusterState, MemberStatus, SlotRange};
+use crate::config::mode_change::ANOTHER_CHANGE;
+use crate::config::{
+    CHANGE_DISTURBED, ChangeStage, ClusterState, DatabaseChange, DatabaseModes, ModeChange, WantedModes,
+};
 
-/// Why a relocation cannot go on. Its copies may be incomplete.
-pub const RELOCATION_DISTURBED: &str = "a node has failed or slots have moved meanwhile";
-pub(super) const ANOTHER_CHANGE: &str = "another database is changing its mode: try again in a moment";
-
-/// The relocation of the [closed](super::DatabaseModes::closed) databases.
+/// The relocation of the closed databases.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Relocation {
-    /// The member that drives it. If that fails, the config leader ends it.
-    pub coordinator: NodeId,
-    /// How far it has come.
-    pub stage: RelocationStage,
+pub(in crate::config) struct Relocation {
+    coordinator: NodeId,
+    stage: RelocationStage,
     /// The homes in the layout that is not in use: the new ones before the switch, and the old ones after it.
-    pub other_homes: BTreeMap<u16, SlotId>,
+    other_homes: BTreeMap<u16, SlotId>,
     /// The databases whose keys are copied. The others are empty.
-    pub with_keys: BTreeSet<u16>,
+    with_keys: BTreeSet<u16>,
     /// Whether the cluster is standalone after the switch.
-    pub ends_standalone: bool,
+    ends_standalone: bool,
     /// The last epoch when the databases were frozen. With a later one, a slot may have another primary.
-    pub epoch: Epoch,
+    epoch: Epoch,
 }
 
 /// The stages of a relocation, in their order.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum RelocationStage {
+enum RelocationStage {
     /// Connections hold back new writes. Shards still take those that are on their way.
     Draining,
     /// From here on, shards refuse writes, and no key expires or is evicted.
@@ -45,19 +43,6 @@ pub enum RelocationStage {
     Switching,
     /// The modes are final, and reads go on. The keys of the other layout are deleted.
     Sweeping,
-}
-
-/// The modes that an operator asks for.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct WantedModes {
-    /// The databases that change.
-    pub numbers: BTreeSet<u16>,
-    /// Their new mode.
-    pub is_unsharded: bool,
-    /// The slots that some of them must get. A standby needs those of its source.
-    pub homes: BTreeMap<u16, SlotId>,
-    /// Whether the cluster becomes standalone. `None` leaves that as it is.
-    pub is_standalone: Option<bool>,
 }
 
 /// A step from one stage to the next.
@@ -80,65 +65,85 @@ pub enum RelocationChange {
     End,
 }
 
-impl Relocation {
-    /// A relocation that has not frozen anything yet.
-    pub fn new(coordinator: NodeId, stage: RelocationStage) -> Self {
-        Self {
-            coordinator,
-            stage,
-            other_homes: BTreeMap::new(),
-            with_keys: BTreeSet::new(),
-            ends_standalone: false,
-            epoch: Epoch::default(),
-        }
-    }
-
-    /// As [`super::DatabaseModes::route`], in the layout that is not in use.
-    pub fn other_route(&self, database: Database) -> Database {
-        database.with_home(self.other_homes.get(&database.get()).copied())
+impl DatabaseModes {
+    /// Whether a change of one of these kinds has not ended.
+    pub(in crate::config) fn has_old_change(&self) -> bool {
+        self.relocation.is_some() || !self.closed.is_empty()
     }
 }
 
 impl ClusterState {
-    /// The slots that the databases would get if a relocation began now.
-    pub fn homes_for(&self, wanted: &WantedModes) -> BTreeMap<u16, SlotId> {
-        if !wanted.is_unsharded {
-            return BTreeMap::new();
+    /// Applies any entry but [`DatabaseChange::Online`].
+    pub(in crate::config) fn apply_to_old_change(
+        &mut self,
+        change: &DatabaseChange,
+        version_before: u64,
+    ) -> Result<(), String> {
+        let modes = &mut self.databases;
+        match *change {
+            DatabaseChange::Online(_) => unreachable!("it belongs to today's change of mode"),
+            DatabaseChange::EndOldChange => self.end_old_change(),
+            DatabaseChange::Begin(coordinator, ref wanted) => self.begin_relocation(coordinator, wanted)?,
+            DatabaseChange::Advance(id, ref change) => self.advance_relocation(id, change)?,
+            _ if modes.relocation.is_some() || modes.change.is_some() => return Err(ANOTHER_CHANGE.into()),
+            DatabaseChange::Close(_) if !modes.closed.is_empty() => return Err(ANOTHER_CHANGE.into()),
+            DatabaseChange::Close(ref numbers) => {
+                modes.closed = numbers.clone();
+                modes.closed_at = self.version;
+            }
+            DatabaseChange::Open(closed_at) if closed_at == modes.closed_at => modes.closed.clear(),
+            DatabaseChange::Open(_) => {}
+            DatabaseChange::Set { closed_at, expected_version, is_unsharded, ref homes } => {
+                if (closed_at, expected_version) != (modes.closed_at, version_before)
+                    || modes.closed.is_empty()
+                {
+                    return Err("the cluster has changed meanwhile: try again when no slots move".into());
+                }
+                let mut numbers = std::mem::take(&mut modes.closed);
+                if is_unsharded {
+                    modes.homes.extend(homes.iter().filter(|(number, _)| numbers.contains(number)));
+                    numbers.retain(|number| !modes.homes.contains_key(number));
+                    let homes = self.new_homes(numbers.len());
+                    self.databases.homes.extend(numbers.into_iter().zip(homes));
+                } else {
+                    modes.homes.retain(|number, _| !numbers.contains(number));
+                }
+            }
         }
-        let mut homes = wanted.homes.clone();
-        homes.retain(|number, _| wanted.numbers.contains(number));
-        let others: Vec<_> =
-            wanted.numbers.iter().copied().filter(|number| !homes.contains_key(number)).collect();
-        let slots = self.new_homes(others.len());
-        homes.extend(others.into_iter().zip(slots));
-        homes
+        Ok(())
+    }
+
+    /// Opens the closed databases in the modes that they have. A relocation becomes a change that only has its strays to sweep.
+    fn end_old_change(&mut self) {
+        let modes = &mut self.databases;
+        modes.closed.clear();
+        let Some(relocation) = modes.relocation.take() else { return };
+        let mut layout = ChangeLayout::default();
+        for number in relocation.with_keys {
+            let present_home = modes.homes.get(&number);
+            let Some(&home) = present_home.or(relocation.other_homes.get(&number)) else { continue };
+            let is_unsharded = present_home.is_some();
+            let mut split = Split::new(home, is_unsharded);
+            split.other_frontier = Split::new(home, !is_unsharded).frontier;
+            layout.databases.insert(number, split);
+            layout.unshards |= is_unsharded;
+        }
+        if !layout.databases.is_empty() {
+            modes.closed_at = self.version;
+            let change = ModeChange::new(layout, modes, self.version);
+            modes.change = Some(ModeChange { stage: ChangeStage::Sweeping, ..change });
+        }
     }
 
     /// Whether the relocation can no longer switch, because a slot may have changed its primary since the freeze.
-    pub fn is_relocation_disturbed(&self) -> bool {
+    fn is_relocation_disturbed(&self) -> bool {
         self.databases.relocation.as_ref().is_some_and(|relocation| {
             !matches!(relocation.stage, RelocationStage::Draining | RelocationStage::Sweeping)
                 && (relocation.epoch != self.last_epoch || self.slots.runs().iter().any(|run| run.recovering))
         })
     }
 
-    /// A member that has failed or restarted, and is not back in full service. Its failback would disturb a relocation.
-    pub fn pending_failback(&self) -> Option<NodeId> {
-        let next_primary = |run: &SlotRun| {
-            let can_lead = |node: &NodeId| self.is_active(*node) && run.replicas.contains(node);
-            let mut wanted =
-                SlotRange::of(run).slots().filter_map(|slot| self.wanted_primaries(slot).find(can_lead));
-            wanted.find(|node| *node != run.primary())
-        };
-        self.member_on_standby().or_else(|| self.slots.runs().iter().find_map(next_primary))
-    }
-
-    /// A member that may lead no slot, because it has failed or is unfit.
-    pub fn member_on_standby(&self) -> Option<NodeId> {
-        self.members.keys().copied().find(|node| self.health_of(*node).status == MemberStatus::Standby)
-    }
-
-    pub(super) fn begin_relocation(
+    pub(in crate::config) fn begin_relocation(
         &mut self,
         coordinator: NodeId,
         wanted: &WantedModes,
@@ -149,21 +154,24 @@ impl ClusterState {
         self.databases.relocation = Some(Relocation {
             other_homes: self.homes_for(wanted),
             ends_standalone: wanted.is_standalone.unwrap_or(self.databases.is_standalone),
-            ..Relocation::new(coordinator, RelocationStage::Draining)
+            coordinator,
+            stage: RelocationStage::Draining,
+            with_keys: BTreeSet::new(),
+            epoch: Epoch::default(),
         });
         self.databases.closed.clone_from(&wanted.numbers);
         self.databases.closed_at = self.version;
         Ok(())
     }
 
-    pub(super) fn advance_relocation(&mut self, id: u64, change: &RelocationChange) -> Result<(), String> {
+    fn advance_relocation(&mut self, id: u64, change: &RelocationChange) -> Result<(), String> {
         use RelocationStage::{Copying, Draining, Frozen, Sweeping, Switching};
         let is_undisturbed = !self.is_relocation_disturbed();
         let modes = &mut self.databases;
         let Some(relocation) = modes.relocation.as_mut().filter(|_| modes.closed_at == id) else {
             return match change {
                 RelocationChange::Abort | RelocationChange::End => Ok(()),
-                _ => Err(RELOCATION_DISTURBED.into()),
+                _ => Err(CHANGE_DISTURBED.into()),
             };
         };
         relocation.stage = match (relocation.stage, change) {
@@ -197,7 +205,7 @@ impl ClusterState {
                 modes.relocation = None;
                 return Ok(());
             }
-            _ => return Err(RELOCATION_DISTURBED.into()),
+            _ => return Err(CHANGE_DISTURBED.into()),
         };
         Ok(())
     }
@@ -207,7 +215,7 @@ impl ClusterState {
 mod tests {
     use super::*;
     use crate::config::testing::cluster_of_three;
-    use crate::config::{ConfigCommand, DatabaseChange, apply};
+    use crate::config::{ChangeEntry, ConfigCommand, Transition, apply};
 
     fn steps() -> [RelocationChange; 4] {
         use RelocationChange::{Copy, Freeze, HoldReads, Switch};
@@ -247,17 +255,23 @@ mod tests {
     }
 
     #[test]
-    fn a_failback_is_pending_until_the_displaced_primary_leads_again_unless_it_is_drained() {
-        let mut state = cluster_of_three(2);
-        let SlotRun { first, replicas, .. } = state.slots.runs()[0].clone();
-        state.preferred.update([(first, Some(replicas[0]))]);
-        assert_eq!(state.pending_failback(), None);
-        state.preferred.update([(first, Some(replicas[1]))]);
-        for (status, is_pending) in
-            [(MemberStatus::Standby, true), (MemberStatus::Active, true), (MemberStatus::Draining, false)]
-        {
-            state.health.entry(replicas[1]).or_default().status = status;
-            assert_eq!(state.pending_failback(), is_pending.then_some(replicas[1]));
+    fn an_interrupted_relocation_keeps_its_present_mode_and_ends_with_a_sweep_of_the_other_layout() {
+        for count in 0..=steps().len() {
+            let (mut state, _) = after(count);
+            let has_switched = count == steps().len();
+            apply(&mut state, &ConfigCommand::ChangeDatabases(DatabaseChange::EndOldChange));
+            assert!(!state.databases.has_old_change());
+            assert_eq!(state.databases.change.is_some(), count >= 2, "only a copy leaves strays");
+            if let Some(change) = state.databases.change.clone() {
+                let split = change.layout.databases[&1];
+                assert_eq!((change.stage, split.piece()), (ChangeStage::Sweeping, 0..SlotId::COUNT));
+                assert_eq!(split.has_strays_at_home(), !has_switched);
+                let settle = ChangeEntry::Advance(change.stage_at, Transition::Settle);
+                apply(&mut state, &ConfigCommand::ChangeDatabases(DatabaseChange::Online(settle)));
+            }
+            let modes = &state.databases;
+            assert!(!modes.is_changing());
+            assert_eq!([modes.homes.contains_key(&1), modes.is_standalone], [has_switched; 2]);
         }
     }
 
@@ -268,6 +282,6 @@ mod tests {
         assert!(state.advance_relocation(id, &steps()[3]).is_err());
         assert!(state.advance_relocation(id, &RelocationChange::End).is_err());
         apply(&mut state, &ConfigCommand::ChangeDatabases(DatabaseChange::Open(id)));
-        assert!(state.databases.is_frozen(1) && state.databases.homes.is_empty());
+        assert!(state.databases.has_old_change() && state.databases.homes.is_empty());
     }
 }

@@ -4,13 +4,12 @@ use std::pin::pin;
 use std::time::Duration;
 
 use carousel_cluster::SlotMask;
-use carousel_cluster::config::{ClusterState, MemberStatus, RelocationStage};
+use carousel_cluster::config::MemberStatus;
 use carousel_node::ModeWork;
 use carousel_protocol::SlotId;
 use carousel_runtime::current;
 use carousel_shard::distributed::{Action, Answer};
 use carousel_shard::mode_change::Progress;
-use carousel_shard::relocation::Mover;
 use futures::future::{Either, select};
 
 use super::Router;
@@ -38,35 +37,6 @@ impl Router {
             }
             ModeWork::AwaitReplicas(slots) if self.reaches_all_replicas(&slots).await => Ok(Vec::new()),
             ModeWork::AwaitReplicas(_) => Err(REPLICAS_BEHIND.into()),
-            ModeWork::Relocate(state) => self.relocate(&state).await.map(|()| Vec::new()),
-        }
-    }
-
-    /// Copies or sweeps the keys of a state's relocation, and waits until all replicas have the records.
-    ///
-    /// # Errors
-    /// The text of an error reply.
-    async fn relocate(&self, state: &ClusterState) -> Result<(), String> {
-        let mut has_keys = false;
-        for mut mover in Mover::all_for(state) {
-            has_keys = true;
-            while let Some(round) = mover.next_round() {
-                let steps = round.into_iter().map(|(slot, step)| (slot, Action::Relocate(Box::new(step))));
-                for (slot, answer) in self.ask_slots(steps).await? {
-                    let Answer::Relocated(progress) = answer else {
-                        return Err(format!("ERR slot {slot} has answered {answer:?}"));
-                    };
-                    mover.receive(slot, progress);
-                }
-                current::yield_now().await;
-            }
-        }
-        // A sweep must end while a node is down.
-        let sweeps = state.databases.stage() == Some(RelocationStage::Sweeping);
-        if !has_keys || self.reaches_all_replicas(&SlotMask::all()).await || sweeps {
-            Ok(())
-        } else {
-            Err(REPLICAS_BEHIND.into())
         }
     }
 

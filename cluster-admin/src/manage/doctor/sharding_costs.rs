@@ -65,7 +65,7 @@ fn finding(cost: &PrefixCost) -> String {
     }
     match cost.prefix.as_str() {
         "" => format!("other keys have had {}", parts.join(", ")),
-        prefix => format!("'{}' has had {}", prefix.escape_debug(), parts.join(", ")),
+        prefix => format!("'{}' has had {}", carousel_protocol::text::printable(prefix), parts.join(", ")),
     }
 }
 

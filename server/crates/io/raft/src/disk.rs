@@ -28,6 +28,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use carousel_cluster::config::PEER_VERSION;
+use carousel_wal::{DiskStorage, Storage as _};
 use openraft::storage::LogFlushed;
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
 use serde::de::DeserializeOwned;
@@ -332,7 +333,7 @@ fn open_and_load(dir: &Path, path: &Path, space: Arc<SpaceWait>) -> Result<(Data
     // By itself, redb verifies checksums only after a crash. If this goes back to an earlier commit, the count shows it.
     database.check_integrity().map_err(|error| database_error(path, error))?;
     // The file's name must be as durable as the first vote in it.
-    std::fs::File::open(dir).and_then(|dir| dir.sync_all()).map_err(directory)?;
+    DiskStorage.sync_dir(dir).map_err(directory)?;
     let identity = identity(path).map_err(directory)?;
     let mut loaded = load(&database, path)?;
     let has_gone_back = commits_reached(path) > Some(loaded.commits);

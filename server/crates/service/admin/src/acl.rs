@@ -161,7 +161,7 @@ fn generate_password(bits: Option<&[u8]>, reply: &mut ReplyWriter<'_>) {
              {GENPASS_BITS_MAX}"
         )),
         Some(bits) => {
-            let digits = carousel_acl::hex(&random_bytes::<{ GENPASS_BITS_MAX / 8 }>());
+            let digits = hex::encode(random_bytes::<{ GENPASS_BITS_MAX / 8 }>());
             reply.bulk(&digits.as_bytes()[..(bits as usize).div_ceil(4)]);
         }
     }

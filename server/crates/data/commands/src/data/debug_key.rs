@@ -33,7 +33,7 @@ fn digests(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
             Some(entry) => digest::of_value(entry.open(&mut Scratch::new()).value(), entry.is_volatile()),
             None => [0; 20],
         };
-        exec.reply.simple(&digest::hex(&digest));
+        exec.reply.simple(&hex::encode(digest));
     }
     Ok(())
 }

@@ -141,13 +141,8 @@ impl DataDigest {
             mix(&mut all, &u32::from(database.get()).to_be_bytes());
             all.iter_mut().zip(keys).for_each(|(byte, other)| *byte ^= other);
         }
-        hex(&all)
+        hex::encode(all)
     }
-}
-
-/// In hexadecimal digits.
-pub(crate) fn hex(digest: &Digest) -> String {
-    digest.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 #[cfg(test)]
@@ -156,7 +151,7 @@ mod tests {
 
     #[test]
     fn a_value_has_the_fingerprint_that_redis_gives_it() {
-        let text = |expires| hex(&of_value(Value::String(b"v"), expires));
+        let text = |expires| hex::encode(of_value(Value::String(b"v"), expires));
         assert_eq!(text(false), "d79ee9fe5d5ad902d7f6620efc3b07b75ddd742f");
         assert_ne!(text(true), text(false));
     }

@@ -15,8 +15,7 @@ pub(super) fn samples() -> Vec<Sample> {
     let sample = |line: &'static str| {
         let (name, hex) = line.split_once(": ").expect("name: payload");
         let (value, encoding) = name.split_once(", ").expect("value, encoding");
-        let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).expect("hex");
-        Sample { value, encoding, payload: (0..hex.len()).step_by(2).map(byte).collect() }
+        Sample { value, encoding, payload: hex::decode(hex).expect("hex") }
     };
     PAYLOADS.lines().map(sample).collect()
 }

@@ -22,7 +22,7 @@ impl Cluster {
     fn new(seed: u64, zones: usize, nodes: usize) -> Self {
         let sizes = Sizes { slots: vec![SLOT_BYTES; SlotId::COUNT.into()], nodes: BTreeMap::new() };
         let mut cluster =
-            Self { state: ClusterState::default(), random: Random(seed), zones, sizes, joined: 0 };
+            Self { state: ClusterState::default(), random: Random::new(seed), zones, sizes, joined: 0 };
         let members: Vec<_> = (0..nodes).map(|at| cluster.newcomer(at)).collect();
         let placed = |spec: &MemberSpec| placement::PlacementMember {
             id: spec.id,
@@ -154,7 +154,7 @@ fn equal_changes_leave_at_most_two_sets_per_node_and_four_replicas_per_primary()
     for seed in seeds(12) {
         let zones = [0, 3, 0, 2, 4, 5][seed as usize % 6];
         let unit = zones.max(1);
-        let mut random = Random(!seed);
+        let mut random = Random::new(!seed);
         let nodes_max = if seed % 5 == 4 { 100 } else { 10 };
         let mut cluster = Cluster::new(seed, zones, unit * (1 + random.below(nodes_max / unit)));
         for _ in 0..8 {

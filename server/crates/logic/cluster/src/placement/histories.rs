@@ -96,7 +96,7 @@ pub(crate) fn seeds(default_count: u64) -> Range<u64> {
 
 /// Creates a cluster, grows it to `nodes_max`, changes it at random, and shrinks it to one node.
 fn run_history(seed: u64, nodes_max: usize, steps: usize) {
-    let mut random = Random(seed);
+    let mut random = Random::new(seed);
     let shape = Shape {
         zones: [3, 0, 1, 2, 4, 5, 20][seed as usize % 7],
         weight_max: [8, 1, 2, 100, WEIGHT_MAX][seed as usize % 5],
@@ -125,15 +125,15 @@ fn run_history(seed: u64, nodes_max: usize, steps: usize) {
     cluster.rebalance();
 }
 
-/// SplitMix64.
-pub(crate) struct Random(pub(crate) u64);
+pub(crate) struct Random(fastrand::Rng);
 
 impl Random {
+    pub(crate) fn new(seed: u64) -> Self {
+        Self(fastrand::Rng::with_seed(seed))
+    }
+
     pub(crate) fn below(&mut self, bound: usize) -> usize {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        ((mixed ^ (mixed >> 31)) % bound as u64) as usize
+        self.0.usize(..bound)
     }
 
     fn replicas(&mut self) -> u8 {
@@ -170,8 +170,14 @@ impl Drop for Cluster {
 
 impl Cluster {
     fn new(seed: u64, shape: Shape, size: usize, replicas: u8) -> Self {
-        let mut cluster =
-            Self { seed, random: Random(!seed), shape, members: vec![], replicas, map: SlotMap::default() };
+        let mut cluster = Self {
+            seed,
+            random: Random::new(!seed),
+            shape,
+            members: vec![],
+            replicas,
+            map: SlotMap::default(),
+        };
         cluster.resize(size);
         cluster.map = SlotMap::new(initial_placement(&cluster.members, replicas));
         check_shares(&cluster.map, &cluster.members, replicas);

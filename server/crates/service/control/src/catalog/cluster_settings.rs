@@ -56,7 +56,10 @@ impl AppliedSettings {
         let Ok(()) = view.settings.update(|settings| {
             for (name, stored) in new {
                 match set_stored(view, settings, name, &stored.value) {
-                    Ok(value) => tracing::info!("the cluster sets {name} to '{}'", value.escape_debug()),
+                    Ok(value) => tracing::info!(
+                        "the cluster sets {name} to '{}'",
+                        carousel_protocol::text::printable(&value)
+                    ),
                     Err(why) => tracing::warn!("cannot apply the cluster's value of {name}: {why}"),
                 }
             }

@@ -219,5 +219,5 @@ async fn largest_tag(
     };
     sender.run(Pass::measuring(state, (database, rules), Some(slot)), add).await?;
     let largest = tags.into_iter().max_by_key(|(_, bytes)| *bytes);
-    Ok(largest.map(|(tag, _)| tag[..tag.len().min(NAME_BYTES_MAX)].escape_ascii().to_string()))
+    Ok(largest.map(|(tag, _)| carousel_protocol::text::printable(&tag[..tag.len().min(NAME_BYTES_MAX)])))
 }

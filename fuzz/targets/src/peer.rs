@@ -38,7 +38,7 @@ pub fn peer(data: &[u8]) {
 
 fn node_messages(data: &[u8]) {
     if let Ok(request) = postcard::from_bytes::<NodeRequest>(data) {
-        if let NodeRequest::Seal { slots, .. } = &request {
+        if let NodeRequest::SealWithGap(_, slots) = &request {
             assert!(slots.iter().all(|(first, last)| first.max(last).get() < SlotId::COUNT));
         }
         let again = postcard::to_stdvec(&request).expect("it encodes");

@@ -22,7 +22,6 @@ use futures::stream::{FuturesUnordered, StreamExt as _};
 
 use crate::execute::reply_of;
 use crate::execute::session::{detached_session, execute_in_session};
-use crate::pubsub::collected::message_of;
 use crate::relay::message::{Call, Command, Response};
 use crate::relay::{ANSWER_TIMEOUT, Router};
 use crate::worker::ShardHandle;

@@ -9,7 +9,6 @@ use carousel_commands::batch_keys;
 use carousel_protocol::command_table::{CommandId, CommandSpec};
 use carousel_protocol::resp::Argv;
 use carousel_protocol::{ShardId, SlotId};
-use carousel_shard::Refusal;
 use carousel_shard::command::OwnedCommand;
 use carousel_shard::replication::progress::Holders;
 use futures::future::{OptionFuture, join, join_all};

@@ -69,7 +69,6 @@ pub(crate) async fn compute(
 ) -> (Computed, Tentative) {
     count_copies(handle, &computation.commands, computation.copied_bytes());
     let workspace = handle.enter_own().core.transactions().workspace(handle.now(), &mut computation);
-    let first_database = computation.commands.first().map(|command| command.database);
     let copies = Copies {
         workspace,
         scripts: ScriptRuns::default(),

@@ -7,7 +7,7 @@ use std::os::fd::AsFd as _;
 use std::rc::Rc;
 use std::time::Duration;
 
-use carousel_lane::{Backlog, ConnectionId, Input, Link, LinkState, Origin, Side};
+use carousel_lane::{Backlog, ConnectionId, Input, Link, LinkState, Origin};
 use carousel_node::limits::PEER_OUT_BYTES_MAX;
 use carousel_node::liveness::LONG_WRITE_BYTES;
 use carousel_peer::hello::ShardLinkHello;

@@ -270,9 +270,8 @@ impl Host<'_> {
             self.context.publish(command, true, out);
             return Ok(());
         }
-        let Context { handle, caller, keyspace, has_effects, .. } = &mut *self.context;
+        let Context { handle, caller, has_effects, .. } = &mut *self.context;
         *has_effects |= is_publish(command.spec);
-        let at = out.len();
         self.session.database = caller.database.plain();
         self.session.version = caller.version;
         execute_in_session(&command, self.session, handle, out, handle.now());

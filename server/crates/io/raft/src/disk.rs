@@ -28,7 +28,8 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use carousel_cluster::config::PEER_VERSION;
-use carousel_wal::{DiskStorage, Storage as _};
+use carousel_wal::DiskStorage;
+use carousel_wal::storage::Storage as _;
 use openraft::storage::LogFlushed;
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
 use serde::de::DeserializeOwned;

@@ -27,15 +27,6 @@ pub(crate) enum DatabaseError {
     ShardPorts,
     #[error("another database is changing its mode: try again when 'status' no longer says so")]
     Busy,
-    #[error("the change was given up, and the databases keep their mode and their keys: {why}")]
-    Aborted { why: String },
-    #[error(
-        "the change cannot end yet, and writes to its databases wait: {why}. It ends by itself once the slots are served, and \
-         'database list' then shows the modes"
-    )]
-    Unfinished { why: String },
-    #[error("some slots are not served; see 'status'")]
-    SlotsDown,
     #[error("{}. Nothing was changed; {}", .0, .0.remedy())]
     Hindered(Obstacle),
     #[error(
@@ -45,11 +36,6 @@ pub(crate) enum DatabaseError {
     Stalled { seconds: u64, why: String },
     #[error("the change was cancelled, and the databases have the mode that they had")]
     Cancelled,
-    #[error(
-        "the second of two changes was cancelled, and the keys that the first has brought back stay in their homes. To spread \
-         them again, run 'database shard' with the earlier rule"
-    )]
-    CancelledHalfway,
     #[error("the change was resumed after the cancel, and the databases have their new mode")]
     Resumed,
     #[error("this cluster is no standby, so it cannot take the layout of another")]

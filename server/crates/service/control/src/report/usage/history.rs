@@ -110,10 +110,6 @@ impl History {
         self.entries.push_back(Entry { ended: Instant::now(), point, service });
     }
 
-    pub(super) fn points(&self) -> Vec<Point> {
-        self.entries.iter().map(Entry::aged_point).collect()
-    }
-
     pub(super) fn points_with_service(&self) -> Vec<(Point, ServicePoint)> {
         self.entries.iter().map(|entry| (entry.aged_point(), entry.service)).collect()
     }

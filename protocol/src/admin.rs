@@ -27,6 +27,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::note::{Note, NoteCode};
+
 /// A cluster came to be.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Created {
@@ -198,6 +200,9 @@ pub struct HealthReport {
     /// Members, slots and replication.
     #[serde(flatten)]
     pub report: StatusReport,
+    /// The code of each of [`Status::notes`], in their order. Version 0.6.0 sends none.
+    #[serde(default)]
+    pub note_codes: Vec<NoteCode>,
     /// Ids of the nodes that acknowledge no more writes, because a log has failed.
     #[serde(default)]
     pub failed_logs: Vec<String>,
@@ -285,10 +290,19 @@ pub struct NodeProblem {
     pub text: String,
 }
 
+impl HealthReport {
+    /// Adds a note, with its code.
+    pub fn add_note(&mut self, note: Note) {
+        self.note_codes.push(note.code);
+        self.report.status.notes.push(note.text);
+    }
+}
+
 impl From<StatusReport> for HealthReport {
     fn from(report: StatusReport) -> Self {
         Self {
             report,
+            note_codes: Vec::new(),
             failed_logs: Vec::new(),
             problems: Vec::new(),
             slots_lacking_copy: 0,

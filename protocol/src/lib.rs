@@ -10,6 +10,7 @@ pub mod ids;
 mod key_crc;
 pub mod locks;
 pub mod mode_change;
+pub mod note;
 pub mod prefixes;
 pub mod resp;
 pub mod size;

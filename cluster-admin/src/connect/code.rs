@@ -86,16 +86,6 @@ pub fn is_about_first_rebalance(note: &str) -> bool {
     note.contains("a rebalance is copying them")
 }
 
-/// Whether a note of `CAROUSEL STATUS` says that strangers can use a peer port.
-pub fn is_about_open_peer_port(note: &str) -> bool {
-    note.contains("without a secret") || note.contains("secret is not enforced")
-}
-
-/// Whether a note of `CAROUSEL STATUS` says that slots have fewer copies than the members could hold.
-pub fn is_about_missing_copies(note: &str) -> bool {
-    note.contains("slots have fewer than")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -20,10 +20,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use carousel_client::Address;
 use carousel_protocol::admin::{DatabaseStatus, HealthReport, ReplicaMap};
+use carousel_protocol::note::NoteCode;
 use carousel_protocol::prefixes::Rule;
 
 use crate::connect::ask::Target;
-use crate::connect::code::{is_about_missing_copies, is_about_open_peer_port};
 use crate::manage::config::SERVER_SCOPE;
 use crate::manage::database::prefixes::AllAdvice;
 use crate::manage::status;
@@ -124,19 +124,29 @@ fn check_health(health: &HealthReport, asked: &Address, report: &mut Report) {
             "See 'cluster-admin status', and the page Alarms of the manual.",
         );
     }
-    for note in &health.report.status.notes {
-        if is_about_open_peer_port(note) {
-            let cure = "Give all nodes a file with the same random secret, and restart them one at a time.";
-            report.problem(Kind::Password, [], note, cure);
-        } else if is_about_missing_copies(note) {
-            report.problem(
-                Kind::Health,
-                [],
-                note,
-                "Start or remove the nodes that are down, and run 'cluster-admin rebalance --wait'.",
-            );
-        } else {
-            report.notes.push(note.clone());
+    check_notes(&health.report.status.notes, &health.note_codes, report);
+}
+
+/// Some notes of `status` are problems.
+fn check_notes(notes: &[String], codes: &[NoteCode], report: &mut Report) {
+    if codes.len() < notes.len() {
+        let message =
+            "The notes of 'status' were not checked: the node that answers is too old to give their codes.";
+        report.problem(Kind::Health, [], message, "Ask a node that has the version of this program.");
+    }
+    for (index, note) in notes.iter().enumerate() {
+        match codes.get(index) {
+            Some(NoteCode::OpenPeerPort | NoteCode::SecretNotEnforced) => {
+                let cure =
+                    "Give all nodes a file with the same random secret, and restart them one at a time.";
+                report.problem(Kind::Password, [], note, cure);
+            }
+            Some(NoteCode::MissingCopies) => {
+                let cure =
+                    "Start or remove the nodes that are down, and run 'cluster-admin rebalance --wait'.";
+                report.problem(Kind::Health, [], note, cure);
+            }
+            _ => report.notes.push(note.clone()),
         }
     }
 }

@@ -138,3 +138,17 @@ fn zones_are_judged_by_where_the_copies_are() {
         assert_eq!((report.problems.len(), report.notes.len()), (problems, notes), "{zones}");
     }
 }
+
+#[test]
+fn a_note_of_status_is_judged_by_its_code_whatever_its_words() {
+    let notes = ["first", "second", "third without a secret"].map(String::from);
+    let mut report = Report::default();
+    check_notes(&notes, &[NoteCode::OpenPeerPort, NoteCode::MissingCopies, NoteCode::Other], &mut report);
+    let problems: Vec<_> = report.problems.iter().map(|problem| (problem.kind, &*problem.message)).collect();
+    assert_eq!(problems, [(Kind::Password, "first"), (Kind::Health, "second")]);
+    assert_eq!(report.notes, notes[2..]);
+
+    let mut report = Report::default();
+    check_notes(&notes, &[], &mut report);
+    assert!(!report.ok, "notes without codes may hide a problem");
+}

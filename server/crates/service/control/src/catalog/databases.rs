@@ -9,6 +9,7 @@ use carousel_cluster::config::{
 use carousel_node::{NodeView, ShardSender};
 use carousel_protocol::NodeId;
 use carousel_protocol::admin::{DatabaseStatus, Databases};
+use carousel_protocol::note::{Note, NoteCode};
 use carousel_protocol::prefixes::Rule;
 use carousel_shard::databases::DatabaseUsage;
 use tokio::time::{sleep, timeout};
@@ -52,10 +53,10 @@ pub(crate) async fn usage_here(view: &NodeView, shards: &[ShardSender], version:
 }
 
 /// A note while databases change their mode, or if a new standalone cluster has not changed them.
-pub(crate) fn change_note(state: &ClusterState) -> Option<String> {
+pub(crate) fn change_note(state: &ClusterState) -> Option<Note> {
     let modes = &state.databases;
     if modes.is_standalone && modes.is_default() {
-        return Some("The cluster is standalone, but all its databases are sharded. If 'create' was interrupted, run 'mode standalone'.".into());
+        return Some(NoteCode::StandaloneButSharded.saying("The cluster is standalone, but all its databases are sharded. If 'create' was interrupted, run 'mode standalone'."));
     }
     let change = modes.change.as_ref()?;
     let status = change.status();
@@ -65,11 +66,11 @@ pub(crate) fn change_note(state: &ClusterState) -> Option<String> {
         (None, _) => format!("{} % are done.", status.percent()),
     };
     let cancelled = if status.is_cancelled { "back " } else { "" };
-    Some(format!(
+    Some(NoteCode::ChangingMode.saying(format!(
         "Databases are changing their mode {cancelled}to {} ({}), and serve meanwhile. {progress}",
         change.goal_text(),
         first_numbers(&status.databases)
-    ))
+    )))
 }
 
 fn first_numbers<'a>(numbers: impl IntoIterator<Item = &'a u16>) -> String {
@@ -193,7 +194,7 @@ impl Control {
         list.notes.extend(
             silent.iter().map(|node| format!("{node} does not answer, so its keys are not counted.")),
         );
-        list.notes.extend(change_note(&state));
+        list.notes.extend(change_note(&state).map(|note| note.text));
         list.changes_online = true;
         list.takes_prefixes = true;
         list.mode_change = state.databases.change.as_ref().map(|change| change.status());

@@ -32,7 +32,7 @@ use crate::membership::sizes::Fill;
 use crate::membership::sizes::Measurement;
 use crate::mode_change::survey::check_lone_node;
 use crate::node_rpc::NodeStats;
-use crate::report::status::notes;
+use crate::report::notes::notes;
 use crate::run::Control;
 
 /// How long the node with keys may take to create the cluster.

@@ -27,7 +27,7 @@ use crate::membership::probe::{Probe, call_within, has_joined, probe, release, r
 use crate::membership::reservation::RESERVATION;
 use crate::node_rpc::stats_here;
 use crate::report::databases::WithDatabases;
-use crate::report::status::notes;
+use crate::report::notes::notes;
 use crate::run::Control;
 use crate::startup::upgrade::check_newcomer;
 use crate::tasks::join_all;

@@ -14,7 +14,8 @@ use crate::error::{RequestError, Result};
 use crate::membership::error::MoveError;
 use crate::membership::sizes::{Fill, Measurement};
 use crate::report::databases::WithDatabases;
-use crate::report::status::{can_fail_over, notes, slots_in};
+use crate::report::notes::notes;
+use crate::report::status::{can_fail_over, slots_in};
 use crate::run::Control;
 
 /// Any entry of the config group makes a command with an expected version stale, so it is prepared this many times.

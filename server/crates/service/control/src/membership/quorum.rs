@@ -7,7 +7,7 @@ use carousel_protocol::admin::Quorum;
 
 use crate::error::{RequestError, Result};
 use crate::membership::sizes::Fill;
-use crate::report::status::notes;
+use crate::report::notes::notes;
 use crate::run::Control;
 
 impl Control {

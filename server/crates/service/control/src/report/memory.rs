@@ -7,6 +7,7 @@ use carousel_cluster::config::ClusterState;
 use carousel_commands::Scope;
 use carousel_node::{NodeView, ShardSender};
 use carousel_protocol::NodeId;
+use carousel_protocol::note::{Note, NoteCode};
 use tokio::time::timeout;
 
 use crate::catalog::databases::Usage;
@@ -59,10 +60,10 @@ impl Control {
 }
 
 /// What `status` says of those members. `usage` has the sizes of the databases.
-pub(super) fn notes(state: &ClusterState, filling: &[FillingNode], usage: &Usage) -> Vec<String> {
-    let mut notes = Vec::from_iter(out_of_memory_note(state, filling));
-    notes.extend(filling.iter().filter_map(|node| growth_note(state, node, usage)));
-    notes
+pub(super) fn notes(state: &ClusterState, filling: &[FillingNode], usage: &Usage) -> Vec<Note> {
+    let full = out_of_memory_note(state, filling).map(|text| NoteCode::MemoryFull.saying(text));
+    let growing = filling.iter().filter_map(|node| growth_note(state, node, usage));
+    full.into_iter().chain(growing.map(|text| NoteCode::MemoryFilling.saying(text))).collect()
 }
 
 fn out_of_memory_note(state: &ClusterState, filling: &[FillingNode]) -> Option<String> {

@@ -9,6 +9,7 @@ pub(crate) mod local_reads;
 mod lock_wire;
 pub(crate) mod locks;
 pub(crate) mod memory;
+pub(crate) mod notes;
 pub(crate) mod prefixes;
 pub mod service_manager;
 pub(crate) mod sharding_costs;

@@ -3,20 +3,22 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use carousel_cluster::config::{ClusterState, MemberStatus};
+use carousel_cluster::config::ClusterState;
 use carousel_node::metrics::MoveFigures;
 use carousel_protocol::admin::{
     DownRange, HealthReport, LocalReads, MovePace, Moves, NodeStatus, Progress, ReplicaLag, Status,
     StatusReport, Stopped,
 };
+use carousel_protocol::note::Note;
 use carousel_protocol::{NodeId, SlotId, SlotRun};
 use carousel_shard::replication::progress::Lag;
 use carousel_shard::replication::quorum::effective;
 
-use crate::membership::join::DEFAULT_REPLICAS;
+use crate::catalog::databases::change_note;
 use crate::node_rpc::{NodeReply, NodeRequest, NodeStats, ask, stats_here};
 use crate::report::databases::WithDatabases;
 use crate::report::memory::{self, FillingNode};
+use crate::report::notes::of_state;
 use crate::run::Control;
 use crate::tasks::join_all;
 
@@ -26,9 +28,10 @@ const STATS_TIMEOUT: Duration = Duration::from_millis(500);
 const WAY_OUT: &str =
     "start the missing nodes with their data directories, or run 'failover --accept-data-loss'";
 
-/// A report that still lacks the notes on memory, because those need the sizes of the databases.
+/// A report that still lacks its notes, because those on memory need the sizes of the databases.
 struct Draft {
     report: StatusReport,
+    notes: Vec<Note>,
     /// The nodes that have answered.
     answering: Vec<NodeId>,
     filling: Vec<FillingNode>,
@@ -45,9 +48,13 @@ impl Control {
         let state = self.group.state().borrow().clone();
         let (draft, failed_logs, move_pace, figures) =
             tokio::join!(self.report(), self.failed_logs(), self.move_pace(), self.database_figures(&state));
-        let Draft { mut report, answering, filling, full_bytes, keys_to_compress, local_reads } = draft;
-        report.status.notes.extend(memory::notes(&state, &filling, figures.usage()));
+        let Draft { report, mut notes, answering, filling, full_bytes, keys_to_compress, local_reads } =
+            draft;
+        notes.extend(memory::notes(&state, &filling, figures.usage()));
         let mut health = HealthReport::from(report);
+        for note in notes {
+            health.add_note(note);
+        }
         health.failed_logs = failed_logs.iter().map(NodeId::to_string).collect();
         health.move_pace = move_pace;
         health.full_bytes = full_bytes;
@@ -120,13 +127,7 @@ impl Control {
             slots_served: u32::from(SlotId::COUNT) - down,
             slots_down,
             rebalance,
-            notes: [
-                notes(&state),
-                self.warnings(&state, &stats),
-                Vec::from_iter(crate::catalog::databases::change_note(&state)),
-                Vec::from_iter(upgrade),
-            ]
-            .concat(),
+            notes: Vec::new(),
             waits: self.was_member && state.cluster_id.is_none(),
         };
         let read_quorum = state.read_quorum_of(state.copies_wanted()) as u8;
@@ -149,52 +150,11 @@ impl Control {
         let keys_to_compress = stats.values().filter_map(|stats| stats.keys_to_compress).sum();
         let local_reads =
             stats.iter().filter_map(|(node, stats)| Some((node.to_string(), stats.local_reads?))).collect();
-        Draft { report, answering, filling, full_bytes, keys_to_compress, local_reads }
-    }
-
-    /// Notes that do not follow from the agreed state alone.
-    fn warnings(&self, state: &ClusterState, stats: &BTreeMap<NodeId, NodeStats>) -> Vec<String> {
-        let mut notes = Vec::from_iter(Option::clone(&self.view.refusal.load()));
-        let list = |nodes: Vec<NodeId>| {
-            let addresses: Vec<_> = nodes.into_iter().map(|node| state.address_of(node)).collect();
-            (!addresses.is_empty()).then(|| addresses.join(", "))
-        };
-        let voters = self.group.voters();
-        let unreachable = self.group.unreachable().borrow().clone();
-        let lost: Vec<_> = voters.intersection(&unreachable).copied().collect();
-        if 2 * lost.len() >= voters.len()
-            && let Some(lost) = list(lost)
-        {
-            notes.push(format!(
-                "The config group has no majority (down: {lost}), so there is no failover and no change of the cluster. Start those \
-                 nodes, or run 'recover-config --accept-data-loss' if they are gone for good."
-            ));
-        }
-        if let Some(open) =
-            list(stats.iter().filter(|(_, stats)| stats.peer_port_is_open).map(|(id, _)| *id).collect())
-        {
-            notes.push(format!(
-                "The peer port of {open} is open beyond loopback without a secret: set cluster-secret-file on all nodes."
-            ));
-        }
-        let wanted = state
-            .members
-            .keys()
-            .filter(|node| state.weight_of(**node) > 0)
-            .count()
-            .min(state.replicas.into());
-        let short = slots_in(state.slots.runs().iter().filter(|run| run.replicas.len() < wanted));
-        if short > 0 && state.plan.is_none() {
-            notes.push(format!(
-                "{short} slots have fewer than {wanted} copies: run 'rebalance' when all nodes are up."
-            ));
-        }
-        if let Some(without) = list(self.group.members_without_secret()) {
-            notes.push(format!(
-                "The cluster secret is not enforced yet, because {without} did not prove it: restart them with cluster-secret-file, or remove them."
-            ));
-        }
-        notes
+        let mut notes = of_state(&state);
+        notes.extend(self.warnings(&state, &stats));
+        notes.extend(change_note(&state));
+        notes.extend(upgrade);
+        Draft { report, notes, answering, filling, full_bytes, keys_to_compress, local_reads }
     }
 
     pub(crate) fn node_statuses(
@@ -324,59 +284,6 @@ fn slots_down(
         }
     }
     ranges
-}
-
-/// What the operator should know of this cluster.
-pub(crate) fn notes(state: &ClusterState) -> Vec<String> {
-    let nodes = state.members.len();
-    let replicas = usize::from(state.replicas);
-    let write = usize::from(state.write_quorum);
-    let mut notes: Vec<String> = match nodes {
-        0 => return vec!["This node is on its own: create a cluster with 'create'.".into()],
-        1 => vec!["One node: losing it loses all data. Add two more with 'add-node'.".into()],
-        2 if write > 1 => vec![
-            "Two nodes: the data survives the loss of one, but writes stop, because each needs both. Only one node votes in \
-             the config group. Add a third."
-                .into(),
-        ],
-        2 => vec!["Two nodes: only one of them votes, and there is no failover without it. Add a third.".into()],
-        _ if replicas == 1 => vec!["One copy per slot: a node's slots are down while it is, and lost with its disk.".into()],
-        _ if write >= replicas.min(nodes) => vec!["A write needs every copy, so the loss of one node stops writes to its slots.".into()],
-        _ => Vec::new(),
-    };
-    if write == 1 && replicas.min(nodes) > 1 {
-        notes.push("The write quorum is 1: a failover can lose acknowledged writes.".into());
-    }
-    // The notes on one and two nodes already say this of the default.
-    if replicas > nodes && replicas != usize::from(DEFAULT_REPLICAS) {
-        notes.push(format!("{replicas} copies per slot are wanted, but there are only {nodes} nodes, so each slot has {nodes} for now."));
-    }
-    for &node in state.members.keys() {
-        let address = state.address_of(node);
-        match state.health_of(node).status {
-            _ if state.leaving.contains(&node) => {}
-            MemberStatus::Active | MemberStatus::Standby if state.repairing.contains(&node) => notes.push(format!(
-                "{address} was dead for too long, so its copies {} rebuilt on other nodes. Run 'rebalance' when it is up, or \
-                 'remove-node --force' if it is gone for good.",
-                if state.plan.is_some() { "are being" } else { "were" }
-            )),
-            MemberStatus::Active => {}
-            MemberStatus::Standby => notes.push(format!(
-                "{address} has failed or restarted; it gets its primary slots back once it is healthy."
-            )),
-            MemberStatus::Draining => notes.push(format!(
-                "{address} has been drained, and stays drained until it restarts or you run 'rebalance'. Until then it leads no \
-                 slot, unless no other copy can."
-            )),
-        }
-    }
-    if !state.losses.is_empty() && state.members.keys().any(|node| !state.is_active(*node)) {
-        let slots = state.losses.iter().count();
-        notes.push(format!(
-            "{slots} slots have been recovered from too few intact copies: acknowledged writes may be lost."
-        ));
-    }
-    notes
 }
 
 #[cfg(test)]

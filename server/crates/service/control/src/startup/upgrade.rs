@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use carousel_cluster::config::{ClusterState, ConfigCommand, PEER_VERSION};
 use carousel_protocol::NodeId;
+use carousel_protocol::note::{Note, NoteCode};
 
 use crate::membership::error::JoinError;
 use crate::membership::probe::Probe;
@@ -63,7 +64,7 @@ impl Control {
     }
 
     /// The note of `status` while an upgrade is unfinished.
-    pub(crate) async fn upgrade_note(&self, state: &ClusterState) -> Option<String> {
+    pub(crate) async fn upgrade_note(&self, state: &ClusterState) -> Option<Note> {
         let current = state.peer_version();
         if state.cluster_id.is_none() || current >= PEER_VERSION {
             return None;
@@ -79,9 +80,7 @@ impl Control {
             true => "All nodes are upgraded, and the config group has yet to confirm it".into(),
             false => format!("Upgrade or remove these nodes: {remaining}"),
         };
-        Some(format!(
-            "The cluster still uses peer protocol {current}, so the features of protocol {PEER_VERSION} are off. {reason}."
-        ))
+        Some(NoteCode::UpgradeUnfinished.saying(format!("The cluster still uses peer protocol {current}, so the features of protocol {PEER_VERSION} are off. {reason}.")))
     }
 }
 

@@ -60,11 +60,22 @@ pub fn describe(protocol: u16) -> String {
 /// What an operator is told of a node or a cluster whose protocol this build does not speak. It follows the subject.
 pub fn advice(protocol: u16) -> String {
     format!(
-        "is of {}, and this node is version {} (peer protocol {PEER_VERSION_MIN} or later). Either stop all nodes, and start them \
-         all with this version. Or start this node with its old version again, and first upgrade one node at a time to release \
-         {LAST_RELEASE}",
-        describe(protocol),
-        env!("CARGO_PKG_VERSION"),
+        "{}. Either stop all nodes, and start them all with this version. Or, while this node's cluster still uses the old protocol, \
+         put the old version back and first upgrade one node at a time to release {LAST_RELEASE}",
+        both_versions(protocol)
+    )
+}
+
+/// The same for a member that has stayed behind in a cluster which has been migrated.
+pub fn advice_on_member(protocol: u16) -> String {
+    format!("{}. Restart it with this version: the cluster has no way back", both_versions(protocol))
+}
+
+fn both_versions(protocol: u16) -> String {
+    let own = env!("CARGO_PKG_VERSION");
+    format!(
+        "is of {}, but this node is version {own} and needs peer protocol {PEER_VERSION_MIN}",
+        describe(protocol)
     )
 }
 

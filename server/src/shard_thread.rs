@@ -7,7 +7,7 @@ use crate::relay::Router;
 use crate::worker::{self, ShardContext};
 
 /// Runs a shard until it is told to stop.
-pub async fn run_shard(context: ShardContext) {
+pub(crate) async fn run_shard(context: ShardContext) {
     let (handle, mailbox) = worker::start(context);
     let router = Router::start(handle.clone());
     let on_client = |arrival| match serve(handle.clone(), router.clone(), arrival) {

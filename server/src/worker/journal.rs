@@ -123,13 +123,13 @@ impl<S: Storage> Journal<S> {
     }
 
     /// The position of the next record, counting records that wait for disk space.
-    pub fn next_position(&self) -> LogPosition {
+    pub(crate) fn next_position(&self) -> LogPosition {
         LogPosition(self.log.position().0 + self.backlog.len() as u64)
     }
 
     /// Starts a new segment if the disk and the current segment are full, so that the next checkpoint can free that
     /// segment. Does nothing while the current segment is nearly empty.
-    pub fn end_full_segment(&mut self) {
+    pub(crate) fn end_full_segment(&mut self) {
         let has_little = self.log.room_bytes() < 2 * FOR_REMOVALS_BYTES;
         let is_worth_it = self.log.segment_bytes() >= LOG_REMOVALS_BYTES as u64;
         if self.is_full()
@@ -168,7 +168,7 @@ impl<S: Storage> Journal<S> {
     }
 
     /// A handle that syncs the log from another thread.
-    pub fn log_sync(&self) -> LogSync<S> {
+    pub(crate) fn log_sync(&self) -> LogSync<S> {
         self.log.syncer()
     }
 
@@ -188,12 +188,12 @@ impl<S: Storage> Journal<S> {
     }
 
     /// Notes whether a running checkpoint has reserved its disk space.
-    pub fn set_checkpoint_room(&mut self, has_room: bool) {
+    pub(crate) fn set_checkpoint_room(&mut self, has_room: bool) {
         self.checkpoint_from = has_room.then(|| self.log.position());
     }
 
     /// Sets the disk space to leave free for checkpoints: see [`Log::reserve_beside`].
-    pub fn set_leave_free(&mut self, bytes: u64) {
+    pub(crate) fn set_leave_free(&mut self, bytes: u64) {
         self.leave_free = bytes;
         self.log.give_back_spare(bytes);
     }
@@ -229,12 +229,12 @@ impl<S: Storage> Journal<S> {
     }
 
     /// Bytes of the log that the last checkpoint does not cover.
-    pub fn bytes_to_replay(&self) -> u64 {
+    pub(crate) fn bytes_to_replay(&self) -> u64 {
         self.log.position().0 - self.replay_from.0
     }
 
     /// About how many records those are.
-    pub fn records_to_replay(&self) -> u64 {
+    pub(crate) fn records_to_replay(&self) -> u64 {
         self.log.records() - self.records_before
     }
 
@@ -449,7 +449,7 @@ impl<S: Storage> Journal<S> {
 
     /// Requests a sync of everything written, and replies when it is done. Drops `reply` if the log has failed or has a
     /// backlog.
-    pub fn sync_soon(&mut self, reply: oneshot::Sender<()>) {
+    pub(crate) fn sync_soon(&mut self, reply: oneshot::Sender<()>) {
         let end = self.log.position();
         let progress = self.log.progress();
         if self.failed.is_some() || !self.backlog.is_empty() {

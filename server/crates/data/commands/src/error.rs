@@ -353,7 +353,7 @@ pub enum CommandError {
 
 impl CommandError {
     /// For a subcommand that the command does not have.
-    pub fn unknown_subcommand(command: &'static str, subcommand: &[u8]) -> Self {
+    pub(crate) fn unknown_subcommand(command: &'static str, subcommand: &[u8]) -> Self {
         let shown = &subcommand[..subcommand.len().min(128)];
         Self::UnknownSubcommand { command, subcommand: String::from_utf8_lossy(shown).into_owned() }
     }

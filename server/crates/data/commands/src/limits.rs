@@ -34,10 +34,10 @@ pub const SESSION_TTL_MS: std::ops::RangeInclusive<u32> = 1_000..=600_000;
 pub const SESSION_ITEMS_MAX: usize = 1024;
 
 /// Bytes of remembered replies from which a session takes no new request numbers.
-pub const SESSION_REPLY_BYTES_MAX: u64 = 1 << 20;
+pub(crate) const SESSION_REPLY_BYTES_MAX: u64 = 1 << 20;
 
 /// Bytes of the name of an ephemeral key or a lock. With [`SESSION_ITEMS_MAX`], it bounds the record that ends a session.
-pub const SESSION_NAME_BYTES_MAX: usize = 4096;
+pub(crate) const SESSION_NAME_BYTES_MAX: usize = 4096;
 
 /// Bytes by which the result of a command may exceed four times the data of its shard. Only one that repeats values gets that long.
 pub const REPEATED_BYTES_MAX: usize = 256 << 20;

@@ -16,12 +16,8 @@ impl Flags {
     pub const NO_WRITES: Self = Self(1);
     /// The script may run and write above `maxmemory`.
     pub const ALLOW_OOM: Self = Self(1 << 1);
-    /// The script may run on a stale replica.
-    pub const ALLOW_STALE: Self = Self(1 << 2);
     /// The script must not run in a cluster.
     pub const NO_CLUSTER: Self = Self(1 << 3);
-    /// The script may use keys of several slots.
-    pub const ALLOW_CROSS_SLOT_KEYS: Self = Self(1 << 4);
 
     /// The flag called `name`, in any case.
     pub fn named(name: &[u8]) -> Option<Self> {

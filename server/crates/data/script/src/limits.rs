@@ -4,16 +4,16 @@
 pub const SOURCE_BYTES_MAX: usize = 16 << 20;
 
 /// The default size limit of one engine's Lua heap, which includes garbage that has not been collected yet.
-pub const MEMORY_BYTES_DEFAULT: usize = 512 << 20;
+pub(crate) const MEMORY_BYTES_DEFAULT: usize = 512 << 20;
 
 /// The largest heap that an engine can be given. No table in it reaches Lua's own size limit.
 pub const MEMORY_BYTES_MAX: usize = 2 << 30;
 
 /// The default size limit of a script's reply, and of one command that it calls.
-pub const REPLY_BYTES_DEFAULT: usize = 512 << 20;
+pub(crate) const REPLY_BYTES_DEFAULT: usize = 512 << 20;
 
 /// The size limit of the heap in which a new library is checked.
-pub const LOAD_MEMORY_BYTES_MAX: usize = 4 * SOURCE_BYTES_MAX;
+pub(crate) const LOAD_MEMORY_BYTES_MAX: usize = 4 * SOURCE_BYTES_MAX;
 
 /// The names and descriptions of a library's functions. A node stores no more than this for all libraries together.
 pub const DECLARATIONS_BYTES_MAX: usize = 2 << 20;

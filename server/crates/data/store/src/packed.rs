@@ -58,7 +58,7 @@ impl<'a> Item<'a> {
     ///
     /// # Panics
     /// For text.
-    pub fn as_score(&self) -> f64 {
+    pub(crate) fn as_score(&self) -> f64 {
         match self {
             Self::Integer(value, _) => *value as f64,
             Self::Double(value) => *value,
@@ -333,7 +333,7 @@ impl<'a> Packed<'a> {
 
     /// As [`Self::find`], for the item that `text` is.
     #[inline]
-    pub fn find_text(&self, text: &[u8], step: usize) -> Option<Place> {
+    pub(crate) fn find_text(&self, text: &[u8], step: usize) -> Option<Place> {
         with_item(text, |head, rest| {
             // Names often share their beginning. The last byte rules most of them out without a call of `memcmp`.
             let last = rest.last().or(head.last());

@@ -35,11 +35,11 @@ impl Packing {
     /// Most items of anything packed: their number has two bytes.
     pub const ITEMS_MAX: usize = u16::MAX as usize;
     /// Most bytes of an item of a packed hash, set or sorted set, whatever is set: so all of them together stay a value.
-    pub const ITEM_BYTES_MAX: usize = 32 << 10;
+    pub(crate) const ITEM_BYTES_MAX: usize = 32 << 10;
     /// Most bytes of a packed list, whatever is set.
-    pub const LIST_BYTES_MAX: usize = 64 << 10;
+    pub(crate) const LIST_BYTES_MAX: usize = 64 << 10;
     /// Most runs at each end of a list that stay plain, whatever is set.
-    pub const LIST_DEPTH_MAX: usize = 128;
+    pub(crate) const LIST_DEPTH_MAX: usize = 128;
     /// Most bytes of a list that is bounded by its elements.
     const COUNTED_LIST_BYTES: usize = 8 << 10;
 

@@ -14,7 +14,7 @@ mod system {
     pub use rustix::event::epoll::EventFlags;
     use rustix::event::epoll::{self, EventData};
 
-    pub const PEER_CLOSED: EventFlags = EventFlags::RDHUP;
+    pub(crate) const PEER_CLOSED: EventFlags = EventFlags::RDHUP;
 
     /// One call reports at most this many sockets.
     const SOCKETS_MAX: usize = 32;
@@ -56,7 +56,7 @@ mod system {
 
         /// Does not wait. Returns whether it has visited every socket that is ready.
         #[inline]
-        pub fn for_each_ready(&self, mut visit: impl FnMut(u64, EventFlags)) -> bool {
+        pub(crate) fn for_each_ready(&self, mut visit: impl FnMut(u64, EventFlags)) -> bool {
             let mut ready = [MaybeUninit::uninit(); SOCKETS_MAX];
             let Ok((ready, unused)) = epoll::wait(&self.0, &mut ready, Some(&Timespec::default())) else {
                 return false;
@@ -87,7 +87,7 @@ mod system {
     use rustix::io::{Errno, read, write};
 
     /// `poll` has no such flag. A read finds the end instead.
-    pub const PEER_CLOSED: EventFlags = EventFlags::empty();
+    pub(crate) const PEER_CLOSED: EventFlags = EventFlags::empty();
 
     type Sockets = BTreeMap<u64, (Arc<TcpStream>, EventFlags)>;
 
@@ -133,7 +133,7 @@ mod system {
             poll(&mut requests(&self.sockets.lock()), Some(&Timespec::default())).is_ok_and(|count| count > 0)
         }
 
-        pub fn for_each_ready(&self, mut visit: impl FnMut(u64, EventFlags)) -> bool {
+        pub(crate) fn for_each_ready(&self, mut visit: impl FnMut(u64, EventFlags)) -> bool {
             // The watcher resumes before the visits, so that another thread hears of new input if this one stalls in them.
             while let Ok(1..) = read(&self.to_watcher, &mut [0; 256]) {}
             self.wake_watcher();

@@ -38,7 +38,7 @@ where
 }
 
 /// As [`read_frame`], with a body of so many bytes at most.
-pub async fn read_frame_of<R>(stream: &mut R, bytes_max: usize) -> io::Result<Option<(u64, Vec<u8>)>>
+pub(crate) async fn read_frame_of<R>(stream: &mut R, bytes_max: usize) -> io::Result<Option<(u64, Vec<u8>)>>
 where
     R: AsyncRead + Unpin,
 {

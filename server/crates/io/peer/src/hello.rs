@@ -29,7 +29,7 @@ pub const VERSION: u16 = PEER_VERSION;
 /// What a node of the last release states while it knows no cluster.
 const VERSION_WITHOUT_CLUSTER: u16 = 2;
 /// Bytes before the body.
-pub const PRELUDE_BYTES: usize = 8;
+pub(crate) const PRELUDE_BYTES: usize = 8;
 
 /// What a connection is for.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -201,7 +201,7 @@ impl Hello {
 /// Reads exactly the hello and not a byte more, so that the stream can be handed on.
 ///
 /// `limit` bounds the whole read.
-pub async fn read_hello<R>(stream: &mut R, limit: Duration) -> Result<Hello, HelloReadError>
+pub(crate) async fn read_hello<R>(stream: &mut R, limit: Duration) -> Result<Hello, HelloReadError>
 where
     R: AsyncRead + Unpin,
 {

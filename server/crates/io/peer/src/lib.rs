@@ -28,19 +28,19 @@ use std::time::Duration;
 /// Longest a call's frame may be: an `InstallSnapshot` chunk or a batch of config entries fits well.
 pub const FRAME_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// As [`FRAME_BYTES_MAX`], where a node has no peers and is only asked whether it is there.
-pub const STRANGERS_FRAME_BYTES_MAX: usize = 4 * 1024;
+pub(crate) const STRANGERS_FRAME_BYTES_MAX: usize = 4 * 1024;
 /// Longest the body of a hello may be.
 pub const HELLO_BYTES_MAX: usize = 1024;
 /// Longest `host:port` that nodes tell each other. A host name has at most 253 bytes.
 const ADDRESS_BYTES_MAX: usize = 300;
 /// Time for the hello, and again for the rest of the handshake.
-pub const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
 /// Connections that may be in their hello at once, and all that a node without peers has; more wait in the listen queue.
-pub const HELLOS_MAX: usize = 128;
+pub(crate) const HELLOS_MAX: usize = 128;
 /// Calls that may wait for one peer's connection; more are refused as [`rpc::RpcError::Busy`].
-pub const CALLS_QUEUED_MAX: usize = 256;
+pub(crate) const CALLS_QUEUED_MAX: usize = 256;
 /// Calls of one connection that a node serves at once; it reads no further until one is done.
-pub const CALLS_SERVED_MAX: usize = 64;
+pub(crate) const CALLS_SERVED_MAX: usize = 64;
 /// How long a connection attempt may take.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// A connection with calls waiting on which nothing arrived for this long is closed and made anew: after a

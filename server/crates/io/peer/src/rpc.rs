@@ -355,7 +355,7 @@ fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
 ///
 /// # Errors
 /// A frame could not be read. The kind is [`io::ErrorKind::InvalidData`] for one that is too long.
-pub async fn serve_calls(
+pub(crate) async fn serve_calls(
     stream: ControlStream,
     hello: RpcHello,
     service: Arc<dyn RpcService>,

@@ -321,7 +321,7 @@ impl ConfigGroup {
     }
 
     /// This node takes part in a config group: it made one or was added to one.
-    pub async fn is_initialized(&self) -> bool {
+    pub(crate) async fn is_initialized(&self) -> bool {
         self.core.raft.is_initialized().await.unwrap_or(true)
     }
 

@@ -25,8 +25,8 @@ pub const USERS_BYTES_MAX: usize = 1 << 20;
 pub(crate) const DELETIONS_REMEMBERED: usize = 64;
 
 /// Search indexes, in all databases.
-pub const INDEXES_MAX: usize = 1000;
+pub(crate) const INDEXES_MAX: usize = 1000;
 /// The definition of one, with its aliases.
 pub const INDEX_BYTES_MAX: usize = 128 << 10;
 /// The definitions of all. They must fit in one entry of the config group's log.
-pub const INDEXES_BYTES_MAX: usize = LIBRARIES_BYTES_MAX;
+pub(crate) const INDEXES_BYTES_MAX: usize = LIBRARIES_BYTES_MAX;

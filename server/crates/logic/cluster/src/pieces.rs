@@ -17,7 +17,7 @@ const PIECES: u64 = 10;
 /// Fewer keys than this are one piece, so a small database is never mixed.
 const PIECE_BYTES_MIN: u64 = 16 << 20;
 /// What a sharded database takes in each slot, besides its keys.
-pub const TABLE_BYTES: u64 = 256;
+pub(crate) const TABLE_BYTES: u64 = 256;
 
 /// The memory of one copy of a database.
 #[derive(Clone, Debug, Default)]

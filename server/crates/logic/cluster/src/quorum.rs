@@ -23,7 +23,7 @@ pub fn effective(write_quorum: u8, members: usize) -> usize {
 
 /// How many whole copies of a set must report before its successor may be chosen, so that every write quorum
 /// is met: N - W + 1.
-pub fn seal_reports(members: usize, write_quorum: u8) -> usize {
+pub(crate) fn seal_reports(members: usize, write_quorum: u8) -> usize {
     members - effective(write_quorum, members) + 1
 }
 

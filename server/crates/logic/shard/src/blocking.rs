@@ -53,7 +53,7 @@ impl Claim {
     }
 
     /// Takes it to give the client something; false also where that has gone.
-    pub fn take_to_serve(&self) -> bool {
+    pub(crate) fn take_to_serve(&self) -> bool {
         (self.0.is_there)() && self.take()
     }
 

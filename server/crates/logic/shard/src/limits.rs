@@ -5,19 +5,8 @@ use std::time::Duration;
 pub use carousel_cluster::limits::{REPLICAS_MAX, SHARDS_MAX};
 pub use carousel_commands::limits::*;
 
-/// Arguments of one request, the command's name included, as in Redis. What they take, their list included, is bounded by
-/// `client-query-buffer-limit`, and of a request that writes by [`WRITE_ARGUMENTS_BYTES_MAX`].
-pub const REQUEST_ARGS_MAX: usize = i32::MAX as usize;
-
 /// Bytes of one inline request, as in Redis.
 pub const INLINE_BYTES_MAX: usize = 64 * 1024;
-
-/// For requests that one shard sends to another: they were within the client's limits.
-pub const BETWEEN_SHARDS: carousel_protocol::resp::Limits = carousel_protocol::resp::Limits {
-    args_max: REQUEST_ARGS_MAX,
-    bulk_bytes_max: BULK_BYTES_MAX as usize,
-    inline_bytes_max: INLINE_BYTES_MAX,
-};
 
 /// A batch ends when its replies take so much.
 pub const BATCH_REPLY_BYTES_MAX: usize = 1024 * 1024;

@@ -413,7 +413,7 @@ impl ToReplica {
 }
 
 /// Appends a [`ToReplica::Record`] frame without owning the record: the hot path's encoding.
-pub fn encode_record(out: &mut Vec<u8>, record: &[u8]) {
+pub(crate) fn encode_record(out: &mut Vec<u8>, record: &[u8]) {
     out.reserve(FRAME_HEADER_BYTES + record.len());
     frame(out, 2, |out| out.extend_from_slice(record));
 }

@@ -7,7 +7,7 @@ pub use crate::refusal::{Refusal, TRY_AGAIN};
 use crate::{Membership, ShardConfig, Slots};
 
 /// What a write gets while it could not be confirmed.
-pub const NO_REPLICAS: &str = "NOREPLICAS Not enough good replicas to write.";
+pub(crate) const NO_REPLICAS: &str = "NOREPLICAS Not enough good replicas to write.";
 const JOINING: &str = "CLUSTERDOWN The node is joining a cluster";
 const FORGOTTEN: &str = "CLUSTERDOWN The slot belongs to a cluster that this node waits to hear from";
 

@@ -156,7 +156,7 @@ impl Replication {
     }
 
     /// The follower on `peer`, if the slot is led here and has one.
-    pub fn follower_mut(&mut self, peer: PeerIndex) -> Option<&mut Follower> {
+    pub(crate) fn follower_mut(&mut self, peer: PeerIndex) -> Option<&mut Follower> {
         self.lead.as_mut()?.followers.iter_mut().find(|follower| follower.peer == peer)
     }
 }
@@ -420,7 +420,7 @@ impl Slot {
     }
 
     /// The replication state, made on first use.
-    pub fn replication_mut(&mut self) -> &mut Replication {
+    pub(crate) fn replication_mut(&mut self) -> &mut Replication {
         self.replication.get_or_insert_default()
     }
 
@@ -430,7 +430,7 @@ impl Slot {
     }
 
     /// The state of a slot that is led here.
-    pub fn lead_mut(&mut self) -> Option<&mut Lead> {
+    pub(crate) fn lead_mut(&mut self) -> Option<&mut Lead> {
         self.replication.as_mut()?.lead.as_mut()
     }
 }

@@ -1,11 +1,11 @@
 //! What clients of a Redis with replicas ask: ROLE, REPLICAOF, FAILOVER and WAIT; and LOLWUT.
 
+use carousel_cluster::quorum::effective;
 use carousel_node::clients::session::WaitAof;
 use carousel_node::{CAROUSEL_VERSION, NodeView, REDIS_VERSION, Role};
 use carousel_protocol::command_table::{CommandId, CommandSpec};
 use carousel_protocol::resp::number::parse_i64;
 use carousel_protocol::resp::{Argv, ReplyWriter};
-use carousel_shard::replication::quorum::effective;
 
 pub(super) fn role(role: Role, reply: &mut ReplyWriter<'_>) {
     let (host, port, link, offset) = match role {

@@ -12,18 +12,18 @@ mod system {
     use rustix::fs::{MemfdFlags, memfd_create};
 
     /// A path to this program that works after its file has been replaced.
-    pub const RUNNING_PROGRAM: Option<&str> = Some("/proc/self/exe");
+    pub(crate) const RUNNING_PROGRAM: Option<&str> = Some("/proc/self/exe");
 
-    pub fn anonymous_file(label: &str) -> io::Result<File> {
+    pub(crate) fn anonymous_file(label: &str) -> io::Result<File> {
         Ok(memfd_create(label, MemfdFlags::CLOEXEC)?.into())
     }
 
     /// Reads the file that is standard input, from its start.
-    pub fn read_input_file() -> io::Result<Vec<u8>> {
+    pub(crate) fn read_input_file() -> io::Result<Vec<u8>> {
         std::fs::read("/proc/self/fd/0")
     }
 
-    pub fn abstract_address(name: &[u8]) -> io::Result<SocketAddr> {
+    pub(crate) fn abstract_address(name: &[u8]) -> io::Result<SocketAddr> {
         SocketAddr::from_abstract_name(name)
     }
 }
@@ -36,20 +36,20 @@ mod system {
     use std::os::unix::fs::FileExt;
     use std::os::unix::net::SocketAddr;
 
-    pub const RUNNING_PROGRAM: Option<&str> = None;
+    pub(crate) const RUNNING_PROGRAM: Option<&str> = None;
 
-    pub fn anonymous_file(_label: &str) -> io::Result<File> {
+    pub(crate) fn anonymous_file(_label: &str) -> io::Result<File> {
         tempfile::tempfile()
     }
 
-    pub fn read_input_file() -> io::Result<Vec<u8>> {
+    pub(crate) fn read_input_file() -> io::Result<Vec<u8>> {
         let file = File::from(io::stdin().as_fd().try_clone_to_owned()?);
         let mut bytes = vec![0; file.metadata()?.len() as usize];
         file.read_exact_at(&mut bytes, 0)?;
         Ok(bytes)
     }
 
-    pub fn abstract_address(_name: &[u8]) -> io::Result<SocketAddr> {
+    pub(crate) fn abstract_address(_name: &[u8]) -> io::Result<SocketAddr> {
         Err(io::Error::new(io::ErrorKind::Unsupported, "only Linux has abstract socket names"))
     }
 }

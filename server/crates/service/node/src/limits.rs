@@ -17,26 +17,26 @@ const _: () = assert!(BULK_BYTES_MAX < u32::MAX as u64, "an argument's end is a 
 const _: () = assert!((INLINE_BYTES_MAX as u64) < BULK_BYTES_MIN, "an inline request is the smaller form");
 
 /// With `maxmemory`, the tails of all shards take this fraction of it at most...
-pub const TAILS_PART_OF_MAXMEMORY: u64 = 32;
+pub(crate) const TAILS_PART_OF_MAXMEMORY: u64 = 32;
 
 /// ...and what waits for slow replicas this fraction. Beyond it, the slowest loses its link and is brought into sync again.
-pub const LAG_PART_OF_MAXMEMORY: u64 = 8;
+pub(crate) const LAG_PART_OF_MAXMEMORY: u64 = 8;
 
 /// Bytes that may wait for a shard's slow replicas however low `maxmemory` is: an ordinary burst must not end a link.
-pub const LAG_BYTES_MIN: usize = 2 * 1024 * 1024;
+pub(crate) const LAG_BYTES_MIN: usize = 2 * 1024 * 1024;
 
 /// What the replication state of all slots takes on a member of a cluster, about.
-pub const SLOT_STATE_BYTES: u64 = 12 * 1024 * 1024;
+pub(crate) const SLOT_STATE_BYTES: u64 = 12 * 1024 * 1024;
 
 /// A member sets aside this fraction of `maxmemory` at most for that state and the tails...
-pub const REPLICATION_PART_OF_MAXMEMORY: u64 = 8;
+pub(crate) const REPLICATION_PART_OF_MAXMEMORY: u64 = 8;
 
 /// ...and this fraction at most for everything else that is not keys.
-pub const OVERHEAD_PART_OF_MAXMEMORY: u64 = 4;
+pub(crate) const OVERHEAD_PART_OF_MAXMEMORY: u64 = 4;
 
 /// So much of that overhead does not count, like what an empty process takes: the config group's log and the links need some
 /// megabytes more after a move, and no key is to be evicted for that.
-pub const MEMBER_OVERHEAD_BYTES: u64 = 8 * 1024 * 1024;
+pub(crate) const MEMBER_OVERHEAD_BYTES: u64 = 8 * 1024 * 1024;
 
 /// Bytes that may wait for a shard that takes none, before its link is given up.
 pub const PEER_OUT_BYTES_MAX: usize = 256 * 1024 * 1024;
@@ -137,7 +137,7 @@ const _: () =
     assert!(2 * TRANSFER_CHUNK_BYTES <= TRANSFER_WINDOW_BYTES / 4, "chunks overlap in the smallest window");
 
 /// The backlogs of a node's feeds take at most `maxmemory` divided by this.
-pub const FEED_PART_OF_MAXMEMORY: u64 = 16;
+pub(crate) const FEED_PART_OF_MAXMEMORY: u64 = 16;
 
 /// Writes wait while the keys that are not indexed yet would take `maxmemory` divided by this in the indexes.
-pub const UNINDEXED_PART_OF_MAXMEMORY: u64 = 64;
+pub(crate) const UNINDEXED_PART_OF_MAXMEMORY: u64 = 64;

@@ -155,10 +155,7 @@ impl MapView {
 
     /// The cluster's W, as far as it has the nodes for that.
     pub fn write_quorum(&self) -> usize {
-        carousel_shard::replication::quorum::effective(
-            self.state.write_quorum,
-            self.state.copies_wanted().max(1),
-        )
+        carousel_cluster::quorum::effective(self.state.write_quorum, self.state.copies_wanted().max(1))
     }
 
     /// The member of that id.

@@ -5,7 +5,7 @@ pub(crate) use system::*;
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
 mod system {
     /// User and system time. Source: proc(5), fields 14 and 15 of `/proc/self/stat`.
-    pub fn cpu_seconds() -> Option<(f64, f64)> {
+    pub(crate) fn cpu_seconds() -> Option<(f64, f64)> {
         let text = std::fs::read_to_string("/proc/self/stat").ok()?;
         // The name in parentheses may hold spaces; field 3 follows it.
         let fields: Vec<&str> = text[text.rfind(')')? + 1..].split_ascii_whitespace().collect();
@@ -21,12 +21,12 @@ mod system {
         Some(pages * rustix::param::page_size() as u64)
     }
 
-    pub fn machine_memory_bytes() -> Option<u64> {
+    pub(crate) fn machine_memory_bytes() -> Option<u64> {
         meminfo_bytes("MemTotal:")
     }
 
     /// What programs can still get without swapping.
-    pub fn available_memory_bytes() -> Option<u64> {
+    pub(crate) fn available_memory_bytes() -> Option<u64> {
         meminfo_bytes("MemAvailable:")
     }
 
@@ -39,7 +39,7 @@ mod system {
 
 #[cfg(any(not(target_os = "linux"), feature = "portable"))]
 mod system {
-    pub fn cpu_seconds() -> Option<(f64, f64)> {
+    pub(crate) fn cpu_seconds() -> Option<(f64, f64)> {
         // SAFETY: all zeros is a valid `rusage`, and the call writes nothing else.
         let usage = unsafe {
             let mut usage: libc::rusage = std::mem::zeroed();
@@ -54,11 +54,11 @@ mod system {
         Some(tikv_jemalloc_ctl::stats::resident::read().ok()? as u64)
     }
 
-    pub fn available_memory_bytes() -> Option<u64> {
+    pub(crate) fn available_memory_bytes() -> Option<u64> {
         None
     }
 
-    pub fn machine_memory_bytes() -> Option<u64> {
+    pub(crate) fn machine_memory_bytes() -> Option<u64> {
         // SAFETY: the call touches no memory of this process.
         let pages = unsafe { libc::sysconf(libc::_SC_PHYS_PAGES) };
         Some(u64::try_from(pages).ok()? * rustix::param::page_size() as u64)

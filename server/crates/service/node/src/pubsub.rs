@@ -62,7 +62,7 @@ impl NodeView {
     }
 
     /// Delivers an entry of another node's batch. Returns the subscriptions that it has matched, if it is a request.
-    pub fn take_entry(&self, entry: Entry<'_>) -> Option<usize> {
+    pub(crate) fn take_entry(&self, entry: Entry<'_>) -> Option<usize> {
         match entry {
             Entry::Message(message) => self.publish(message, Forward::Nowhere),
             Entry::Event(message) => self.publish(message, Forward::RemoteEvent),

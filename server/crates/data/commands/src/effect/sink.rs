@@ -240,7 +240,7 @@ impl EffectSink {
     }
 
     /// What `change` pushes is the expiry of keys or fields, and no client's write.
-    pub fn by_nobody<T>(&mut self, change: impl FnOnce(&mut Self) -> T) -> T {
+    pub(crate) fn by_nobody<T>(&mut self, change: impl FnOnce(&mut Self) -> T) -> T {
         self.caused_by(Cause::Expiry, change)
     }
 

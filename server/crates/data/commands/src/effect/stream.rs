@@ -139,7 +139,7 @@ pub enum StreamChange<'a> {
 impl<'a> StreamChange<'a> {
     /// Whether it changes only consumer groups or producers. As in Redis, that is no change of the key for `WATCH` and client
     /// caches.
-    pub fn is_bookkeeping(&self) -> bool {
+    pub(crate) fn is_bookkeeping(&self) -> bool {
         !matches!(self, Self::Append { .. } | Self::Remove { .. } | Self::Trim { .. } | Self::Header(_))
     }
 

@@ -92,7 +92,7 @@ impl Modes {
     }
 
     /// Whether all keys of a database in this slot are strays.
-    pub fn has_only_strays(&self, slot: SlotId, database: Database) -> bool {
+    pub(crate) fn has_only_strays(&self, slot: SlotId, database: Database) -> bool {
         self.division_of(database).is_some_and(|division| division.has_only_strays_in(slot))
     }
 

@@ -164,7 +164,7 @@ impl DatabaseModes {
 
 impl ClusterState {
     /// The slots that the databases would get if a change began now.
-    pub fn homes_for(&self, wanted: &WantedModes) -> BTreeMap<u16, SlotId> {
+    pub(crate) fn homes_for(&self, wanted: &WantedModes) -> BTreeMap<u16, SlotId> {
         if !wanted.is_unsharded {
             return BTreeMap::new();
         }

@@ -218,7 +218,7 @@ impl ModeChange {
     }
 
     /// The rule with which one of its databases ends.
-    pub fn last_rule_of(&self, number: u16) -> Option<&'static Rule> {
+    pub(crate) fn last_rule_of(&self, number: u16) -> Option<&'static Rule> {
         let rules = self.division_of(number)?.rules;
         Some(if self.layout.unshards { rules.narrow() } else { rules.wide() })
     }

@@ -65,7 +65,7 @@ impl ClusterState {
     }
 
     /// The change of W that the slot's primary still has to confirm.
-    pub fn unconfirmed_quorum(&self, slot: SlotId) -> Option<&QuorumChange> {
+    pub(crate) fn unconfirmed_quorum(&self, slot: SlotId) -> Option<&QuorumChange> {
         self.quorum_change.as_ref().filter(|change| change.unconfirmed.contains(slot))
     }
 
@@ -77,7 +77,7 @@ impl ClusterState {
 
     /// Whether a failover may take the best surviving copy without a seal quorum. That is the rule at W = 1, and it is
     /// safe only if the old primary is known to stop when its lease ends.
-    pub fn allows_lossy_failover(&self, slot: SlotId) -> bool {
+    pub(crate) fn allows_lossy_failover(&self, slot: SlotId) -> bool {
         self.unconfirmed_quorum(slot).map_or(self.write_quorum == 1, |change| change.was_one)
     }
 

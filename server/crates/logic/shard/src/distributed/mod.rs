@@ -76,7 +76,7 @@ pub const KEYS_MAX: usize = 100_000;
 /// Bytes of a transaction's commands. The same limit applies to the values that it copies, and to their changes.
 pub const BYTES_MAX: usize = 64 << 20;
 /// Slots of one `CO.EXEC ... ANYSLOT`.
-pub const BATCH_SLOTS_MAX: usize = 64;
+pub(crate) const BATCH_SLOTS_MAX: usize = 64;
 
 const MS: u64 = 1_000_000;
 /// How long a coordinator waits for the votes. A participant that has heard nothing for this long asks the decider.

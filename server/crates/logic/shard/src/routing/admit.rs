@@ -120,7 +120,7 @@ impl Shard {
 
     /// The part of [`Self::admit_by_backlogs`] that is about the indexes.
     #[inline]
-    pub fn admit_by_indexes(&mut self, request: Option<&Request<'_>>) -> Result<(), Refusal> {
+    pub(crate) fn admit_by_indexes(&mut self, request: Option<&Request<'_>>) -> Result<(), Refusal> {
         let is_indexed = |it: &Request<'_>| {
             it.spec.key_indices(it.argv).any(|at| self.tables.is_observed(it.database, it.argv.get(at)))
         };

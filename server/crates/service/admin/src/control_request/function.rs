@@ -35,7 +35,7 @@ pub enum RestorePolicy {
 }
 
 /// Whether `word` is an option of `SCRIPT FLUSH` and `FUNCTION FLUSH`. Both options do the same.
-pub fn is_flush_mode(word: &[u8]) -> bool {
+pub(crate) fn is_flush_mode(word: &[u8]) -> bool {
     is(word, "SYNC") || is(word, "ASYNC")
 }
 

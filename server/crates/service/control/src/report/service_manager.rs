@@ -16,7 +16,7 @@ use crate::platform;
 const EXTENSION: Duration = Duration::from_secs(20);
 
 /// The node is about to do something that takes long; `status` says what.
-pub fn tell_status(status: &str) {
+pub(crate) fn tell_status(status: &str) {
     tell(&[NotifyState::Status(status)]);
 }
 
@@ -26,13 +26,13 @@ pub fn tell_ready(status: &str) {
 }
 
 /// The node was asked to stop.
-pub fn tell_stopping() {
+pub(crate) fn tell_stopping() {
     tell(&[NotifyState::Stopping, NotifyState::Status("closing the logs")]);
 }
 
 /// Does what a stop has to wait for. The service manager would kill the node when its time for that is over, and with it what is
 /// nowhere else yet: it is asked for more time for as long as this lasts.
-pub async fn hold_up_the_stop<T>(status: &str, work: impl Future<Output = T>) -> T {
+pub(crate) async fn hold_up_the_stop<T>(status: &str, work: impl Future<Output = T>) -> T {
     let mut ticks = tokio::time::interval(EXTENSION / 4);
     tokio::pin!(work);
     loop {
@@ -73,7 +73,7 @@ pub struct Watchdog {
 
 impl Watchdog {
     /// As the environment says.
-    pub fn from_environment() -> Self {
+    pub(crate) fn from_environment() -> Self {
         Self::new(sd_notify::watchdog_enabled().map(|patience| patience / 2))
     }
 

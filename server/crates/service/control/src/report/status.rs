@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use carousel_cluster::config::ClusterState;
+use carousel_cluster::quorum::effective;
 use carousel_node::metrics::MoveFigures;
 use carousel_protocol::admin::{
     DownRange, HealthReport, LocalReads, MovePace, Moves, NodeStatus, Progress, ReplicaLag, Status,
@@ -12,7 +13,6 @@ use carousel_protocol::admin::{
 use carousel_protocol::note::Note;
 use carousel_protocol::{NodeId, SlotId, SlotRun};
 use carousel_shard::replication::progress::Lag;
-use carousel_shard::replication::quorum::effective;
 
 use crate::catalog::databases::change_note;
 use crate::node_rpc::{NodeReply, NodeRequest, NodeStats, ask, stats_here};

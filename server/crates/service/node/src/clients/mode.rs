@@ -37,7 +37,7 @@ impl Mode {
 
     /// Whether the client has sent `READONLY`.
     #[inline]
-    pub fn is_readonly(&self) -> bool {
+    pub(crate) fn is_readonly(&self) -> bool {
         self.is_readonly.load(Relaxed)
     }
 }

@@ -203,7 +203,7 @@ impl Client {
     }
 
     /// Whether it waits for a command that may delete its own user. Its connection closes itself after the reply.
-    pub fn is_changing_users(&self) -> bool {
+    pub(crate) fn is_changing_users(&self) -> bool {
         self.busy.load(Ordering::Relaxed) && matches!(&*self.last_command_name(), "acl|deluser" | "acl|load")
     }
 
@@ -305,7 +305,7 @@ impl Client {
         if self.resp3.load(Ordering::Relaxed) { Version::Resp3 } else { Version::Resp2 }
     }
 
-    pub fn set_resp3(&self, on: bool) {
+    pub(crate) fn set_resp3(&self, on: bool) {
         self.resp3.store(on, Ordering::Relaxed);
     }
 
@@ -318,7 +318,7 @@ impl Client {
         self.database.load(Ordering::Relaxed)
     }
 
-    pub fn set_on_shard_port(&self) {
+    pub(crate) fn set_on_shard_port(&self) {
         self.is_on_shard_port.store(true, Ordering::Relaxed);
     }
 
@@ -339,7 +339,7 @@ impl Client {
     }
 
     /// Whether the endpoint that it is connected to covers the keys of `shard`.
-    pub fn sees_shard(&self, shard: ShardId) -> bool {
+    pub(crate) fn sees_shard(&self, shard: ShardId) -> bool {
         self.shard == shard || !self.is_on_shard_port.load(Ordering::Relaxed)
     }
 

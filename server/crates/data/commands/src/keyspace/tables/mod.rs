@@ -562,7 +562,7 @@ impl Tables {
 
     /// As [`Self::find`], with the key's value, for a command that will change a part of it.
     #[inline]
-    pub fn find_value(
+    pub(crate) fn find_value(
         &mut self,
         at: KeyAt,
         key: &[u8],

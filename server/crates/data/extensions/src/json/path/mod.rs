@@ -85,7 +85,7 @@ impl Path {
     }
 
     /// Whether it names the whole document.
-    pub fn is_root(&self) -> bool {
+    pub(crate) fn is_root(&self) -> bool {
         self.segments.is_empty()
     }
 

@@ -121,7 +121,7 @@ impl<'a> Entry<'a> {
     }
 
     /// The bytes of the encoded value.
-    pub fn value_len(&self) -> usize {
+    pub(crate) fn value_len(&self) -> usize {
         self.names.len() + self.value.len()
     }
 

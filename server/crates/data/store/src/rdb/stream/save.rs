@@ -50,7 +50,7 @@ pub fn save_stream_piece(
 
 /// Appends a stream's payload, without its end, for a server that reads no kind after `newest_kind`. The producers are
 /// left out, and released entries go to [`RELEASED_CONSUMER`].
-pub fn save_for_older(stream: &Stream, newest_kind: u8, out: &mut Vec<u8>) {
+pub(crate) fn save_for_older(stream: &Stream, newest_kind: u8, out: &mut Vec<u8>) {
     let mut next = Some(Next::Start);
     let kind = kind_of(stream, newest_kind);
     while let Some(from) = next {

@@ -110,7 +110,7 @@ impl List {
 
     /// Whether any run is compressed. No reply, record or digest may depend on that.
     #[inline]
-    pub fn has_compressed_runs(&self) -> bool {
+    pub(crate) fn has_compressed_runs(&self) -> bool {
         self.census.compressed_runs > 0
     }
 

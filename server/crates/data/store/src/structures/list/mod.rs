@@ -89,7 +89,7 @@ impl List {
     }
 
     /// A list of these items.
-    pub fn from_packed(items: Packed<'_>, packing: &Packing) -> Self {
+    pub(crate) fn from_packed(items: Packed<'_>, packing: &Packing) -> Self {
         let mut list = Self::new();
         if items.bytes().len() <= RUN_BYTES_MAX && !items.is_empty() {
             list.insert_runs(0, 0, vec![Run::of(items)]);

@@ -113,7 +113,7 @@ impl Group {
     }
 
     /// The released entries in the order in which they are delivered again.
-    pub fn released_in_turn(&self) -> Vec<StreamId> {
+    pub(crate) fn released_in_turn(&self) -> Vec<StreamId> {
         let mut released: Vec<_> = self.released.iter_from(At::START).map(|&(id, turn)| (turn, id)).collect();
         released.sort_unstable();
         released.into_iter().map(|(_, id)| id).collect()

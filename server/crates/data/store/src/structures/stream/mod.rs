@@ -75,7 +75,7 @@ impl Stream {
     }
 
     /// Whether it has producers or released entries, which no Redis before 8.6 can hold.
-    pub fn has_extras(&self) -> bool {
+    pub(crate) fn has_extras(&self) -> bool {
         self.producers.is_some() || self.groups.iter().any(|(_, group)| group.released_len() > 0)
     }
 

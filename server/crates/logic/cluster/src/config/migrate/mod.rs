@@ -16,7 +16,7 @@ use super::{ClusterState, ConfigCommand, DatabaseChange, PEER_VERSION_MIN};
 /// The protocol of a cluster that has stored none.
 pub(super) const UNSTORED_PROTOCOL: u16 = 2;
 /// The release whose newest protocol is [`PEER_VERSION_MIN`].
-pub const LAST_RELEASE: &str = "0.6.0";
+pub(crate) const LAST_RELEASE: &str = "0.6.0";
 
 /// Whether a node must wait for [`next_entry`] before it loads its data.
 pub fn is_outdated(state: &ClusterState) -> bool {

@@ -44,7 +44,7 @@ impl Duplicates {
     }
 
     /// Whether messages that were first sent at this version cannot have reached an earlier process of this node.
-    pub fn would_remember(&self, first_sent: MapVersion) -> bool {
+    pub(crate) fn would_remember(&self, first_sent: MapVersion) -> bool {
         self.registered.is_some_and(|registered| registered <= first_sent)
     }
 

@@ -251,7 +251,11 @@ impl PubSub {
     }
 
     /// Ends the subscriptions to shard channels for which `is_served` is false, and sends `sunsubscribe` for each.
-    pub fn end_shard_subscriptions(&self, is_served: impl Fn(SlotId, &Client) -> bool, bytes_max: usize) {
+    pub(crate) fn end_shard_subscriptions(
+        &self,
+        is_served: impl Fn(SlotId, &Client) -> bool,
+        bytes_max: usize,
+    ) {
         let mut state = self.state.write();
         let mut ended = Vec::new();
         for (channel, clients) in &state.names[Kind::ShardChannel as usize] {
@@ -270,7 +274,11 @@ impl PubSub {
 
     /// Disconnects the subscribers that have a subscription which `is_denied`. It gets the name, and whether that is a
     /// pattern. `only` limits this to one client.
-    pub fn close_subscribers(&self, only: Option<u64>, is_denied: impl Fn(&Client, &[u8], bool) -> bool) {
+    pub(crate) fn close_subscribers(
+        &self,
+        only: Option<u64>,
+        is_denied: impl Fn(&Client, &[u8], bool) -> bool,
+    ) {
         let state = self.state.read();
         for (_, Subscriber { client, names }) in
             state.subscribers.range(only.map_or(0..=u64::MAX, |id| id..=id))

@@ -166,7 +166,7 @@ impl Tables {
 
     /// Whether `compress-values` is on.
     #[inline]
-    pub fn compresses_values(&self) -> bool {
+    pub(crate) fn compresses_values(&self) -> bool {
         self.compression() != Compression::Off
     }
 
@@ -302,7 +302,7 @@ impl Tables {
 
     /// Expands the key's value in its table, for a command that will read it and then change a part.
     #[inline]
-    pub fn prepare_change(&mut self, at: KeyAt, key: &[u8]) {
+    pub(crate) fn prepare_change(&mut self, at: KeyAt, key: &[u8]) {
         if self.compression() != Compression::Off && self.is_compressed(at, key) {
             self.warm_up(at);
         }

@@ -171,7 +171,8 @@ def parse_options() -> argparse.Namespace:
     program = server.read_bytes() if server.exists() else b""
     if b"scheduler_point" not in program:
         parser.error(f"{server} is not a test build: run cargo test --workspace --no-run")
-    if options.plant and f"\n    {options.plant},\n" not in Path("server/crates/logic/cluster/src/planted.rs").read_text():
+    planted = Path("server/crates/logic/cluster/src/planted.rs")
+    if options.plant and f"\n    {options.plant},\n" not in planted.read_text():
         parser.error(f"planted.rs has no bug named {options.plant}")
     return options
 

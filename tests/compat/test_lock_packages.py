@@ -1,4 +1,4 @@
-"""The packages in client/python and client/node: their archives, the settings that they inherit, and older nodes."""
+"""The packages in client/python and client/node: their archives, the settings that they inherit, and old servers."""
 
 import asyncio
 import itertools
@@ -14,10 +14,10 @@ import redis
 import redis.asyncio
 
 import harness
-from carousel_coordination import Coordinator, Unavailable
+from carousel_coordination import Coordinator, NotCarousel, Unavailable
 from carousel_coordination.asyncio import Coordinator as AsyncCoordinator
 from client_relay import ClientRelay
-from holders import HERE, PACKAGES, VERSIONS, holding
+from holders import HERE, VERSIONS, holding
 from issuing import LEAF, Issuer, as_flags
 
 ROOT = HERE.parents[1]
@@ -86,6 +86,20 @@ def lossy_relay(lone):
 
 
 @contextmanager
+def outdated_relay(lone):
+    """Makes the node refuse what version 0.5.0 does not know. The words keep their lengths."""
+
+    def misspell(request):
+        for word in (b"CO.WAIT", b"CO.POLL", b"HOST"):
+            request = request.replace(b"\n" + word + b"\r", b"\n" + word[:-1] + b"_\r")
+        return request
+
+    with ClientRelay(lone.port) as relay:
+        relay.rewrite = misspell
+        yield relay
+
+
+@contextmanager
 def tls_node(directory):
     """Yields a node and its authority's file. The certificate is for 127.0.0.1, but not for localhost."""
     files = Issuer(directory)
@@ -97,27 +111,20 @@ def tls_node(directory):
 
 
 def test_the_interface_of_the_node_package(lone, redis_server):
-    with lossy_relay(lone) as relay:
+    with lossy_relay(lone) as relay, outdated_relay(lone) as outdated:
         ports = {"node": lone.port, "lossy": relay.port, "redis": redis_server.port, "unused": harness.free_port()}
+        ports["outdated"] = outdated.port
         harness.run_tool(["node", HERE / "javascript/coordination.test.mjs", json.dumps(ports)])
 
 
-@pytest.mark.parametrize(
-    "refusal",
-    [
-        "ERR wrong number of arguments for 'co.open' command",
-        pytest.param("ERR NOFLUSH waits for the last node's upgrade", marks=pytest.mark.long),
-    ],
-    ids=["old node", "upgraded node"],
-)
-def test_a_refused_noflush_gives_a_plain_session(lone, tmp_path, refusal):
-    failing = harness.encode(["EVAL", "return redis.error_reply(ARGV[1])", 0, refusal])
-    with ClientRelay(lone.port) as relay:
-        relay.rewrite = lambda request: failing if b"NOFLUSH" in request else request
-        with holding(tmp_path, PACKAGES, topology="address", ports=[relay.port], **TIMING) as holders:
-            harness.call(lone.port, "FLUSHALL")
-            holders.send("write")
-            assert all({holder.read(), holder.read()} == {"lost", "refused"} for holder in holders)
+def test_the_python_package_names_the_version_that_it_needs(lone):
+    with outdated_relay(lone) as relay, Coordinator(redis.Redis(harness.HOST, relay.port)) as coordinator:
+        with pytest.raises(NotCarousel, match=r"0\.6\.0 or later"):
+            coordinator.once(["INCR", "n"])
+        states = coordinator.watch("absent")
+        assert next(states) == []
+        with pytest.raises(NotCarousel, match=r"0\.6\.0 or later"):
+            next(states)
 
 
 @pytest.mark.long

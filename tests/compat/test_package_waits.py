@@ -267,21 +267,6 @@ def test_quiet_watches_of_absent_and_untracked_keys_read_nothing(lone, port, tmp
         await_tally(holders, crowd, "last", 0)
 
 
-def as_version_0_5(request):
-    """Makes the node refuse what that version does not know. The words keep their lengths."""
-    for word in (b"CO.WAIT", b"CO.POLL", b"CO.CANCEL", b"IFABSENT", b"IFVALUE", b"HOST"):
-        request = request.replace(b"\n" + word + b"\r", b"\n" + word[:-1] + b"_\r")
-    return request
-
-
-def test_the_packages_fall_back_at_a_node_that_lacks_the_commands(lone, port, tmp_path):
-    with ClientRelay(port) as relay:
-        relay.rewrite = as_version_0_5
-        with started(tmp_path, SCRIPTS, topology="address", ports=[relay.port], **TIMING) as holders:
-            assert_crowd_is_served(holders, port, Crowd(watches=3, rivals=2, loners=1))
-    assert "co.wait" not in command_stats(lone)
-
-
 @pytest.mark.parametrize("denied", ["co.wait", pytest.param("co.poll", marks=pytest.mark.long)])
 def test_the_packages_fall_back_for_a_user_without_the_commands(tmp_path, denied):
     with harness.carousel(tmp_path).start() as node:

@@ -7,7 +7,7 @@ import { type Ioredis, ioredisTopology } from "./ioredis.js";
 import { type Lock, lockArguments, LockEntry, type LockOptions, type WaitOptions, type WithLockOptions } from "./lock.js";
 import { type NodeRedis, nodeRedisTopology } from "./node-redis.js";
 import { Entered, Reentrancy } from "./reentrancy.js";
-import { Opener, Session, type SessionConfig } from "./session.js";
+import { Session, type SessionConfig } from "./session.js";
 import type { Topology } from "./topology.js";
 import { REQUEST_TIMEOUT_MS, Transport } from "./transport.js";
 import { distinct, entriesOf, type Entry, entryOf, type Rows, Scope, UNTRACKED, type WriteOptions } from "./values.js";
@@ -94,7 +94,6 @@ export class Coordinator implements AsyncDisposable {
             marginMs,
             requests,
             waits: new Waits(requests),
-            opener: new Opener(ttlMs, requests),
             onOpen: (session) => this.#heartbeats.add(session),
             deadline: () => performance.now() + retryForMs,
         };

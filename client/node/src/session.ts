@@ -3,10 +3,10 @@
 import { hostname } from "node:os";
 import { setTimeout as sleep } from "node:timers/promises";
 
-import { codeOf, messageOf, OutcomeUnknownError, SessionEndedError, UnavailableError } from "./errors.js";
+import { messageOf, NEEDS_CAROUSEL, NotCarouselError, OutcomeUnknownError, SessionEndedError, UnavailableError } from "./errors.js";
 import { type Limits, Request, RETRY_PAUSE_MS, type Transport } from "./transport.js";
 import { Instant, Semaphore } from "./waiting.js";
-import { FALLBACK_MS, type Wait, type Waits } from "./waits.js";
+import type { Wait, Waits } from "./waits.js";
 import { type Argument, type BatchReply, type Command, encode, type Key, slotOf } from "./wire.js";
 
 /** How far a request number may be above the finished ones. The server stores the replies in between. */
@@ -15,43 +15,8 @@ const WINDOW = 32;
 const UNACKNOWLEDGED_MAX = 512;
 /** Further holders and waiters of a slot get another session. The server's limit is 1,024. */
 const ENTRIES_MAX = 1000;
-/** How an older node, or a cluster that still has one, refuses an option of `CO.OPEN`. */
-const REFUSED_OPTION = /NOFLUSH|need peer protocol|syntax error|wrong number of arguments/;
-
-/** Opens sessions with the options that the cluster takes. */
-export class Opener {
-    readonly #ttlMs: number;
-    readonly #requests: Transport;
-    #anonymousUntilMs = -Infinity;
-
-    constructor(ttlMs: number, requests: Transport) {
-        this.#ttlMs = ttlMs;
-        this.#requests = requests;
-    }
-
-    /** Returns the session's id. */
-    async open(key: Key, deadline: number): Promise<string> {
-        const command = ["CO.OPEN", key, Math.ceil(this.#ttlMs)];
-        if (performance.now() >= this.#anonymousUntilMs) {
-            const host = Buffer.from(hostname()).subarray(0, 255);
-            const id = await this.#try([...command, "NOFLUSH", "HOST", host, "PID", process.pid], deadline);
-            if (id) return id;
-            this.#anonymousUntilMs = performance.now() + FALLBACK_MS;
-        }
-        // A cluster refuses `NOFLUSH` while it has a node of version 0.3.0.
-        const id = await this.#try([...command, "NOFLUSH"], deadline);
-        return id ?? this.#requests.call(new Request(command), { deadline });
-    }
-
-    /** Returns undefined if an option is refused. */
-    async #try(command: Command, deadline: number): Promise<string | undefined> {
-        try {
-            return await this.#requests.call(new Request(command), { deadline });
-        } catch (error) {
-            if (codeOf(error) !== "ERR" || !REFUSED_OPTION.test(messageOf(error))) throw error;
-        }
-    }
-}
+/** How a server before 0.6.0 refuses the options of `CO.OPEN`. */
+const UNKNOWN_OPTION = /^ERR (syntax error|wrong number of arguments)/;
 
 /** What the sessions of one coordinator share. */
 export interface SessionConfig {
@@ -59,7 +24,6 @@ export interface SessionConfig {
     marginMs: number;
     requests: Transport;
     waits: Waits;
-    opener: Opener;
     /** Arranges for the heartbeats of a session that has been opened. */
     onOpen(session: Session): void;
     /** Until when a request that starts now is repeated. */
@@ -250,7 +214,14 @@ export class Session {
     }
 
     async #open(): Promise<void> {
-        this.id = await this.config.opener.open(this.key, this.config.deadline());
+        const host = Buffer.from(hostname()).subarray(0, 255);
+        const request = new Request(["CO.OPEN", this.key, Math.ceil(this.config.ttlMs), "NOFLUSH", "HOST", host, "PID", process.pid]);
+        try {
+            this.id = await this.config.requests.call<string>(request, { deadline: this.config.deadline() });
+        } catch (cause) {
+            if (UNKNOWN_OPTION.test(messageOf(cause))) throw new NotCarouselError(NEEDS_CAROUSEL, { cause });
+            throw cause;
+        }
         this.config.onOpen(this);
     }
 

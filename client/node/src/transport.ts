@@ -2,7 +2,7 @@
 
 import { setTimeout as sleep } from "node:timers/promises";
 
-import { ClosedError, codeOf, isOutage, messageOf, NotCarouselError, SessionEndedError, UnavailableError } from "./errors.js";
+import { ClosedError, codeOf, isOutage, messageOf, NEEDS_CAROUSEL, NotCarouselError, SessionEndedError, UnavailableError } from "./errors.js";
 import { GRACE_MS, type Health } from "./health.js";
 import type { Address, Connection, Topology } from "./topology.js";
 import { Semaphore, unlessAborted, within } from "./waiting.js";
@@ -276,7 +276,7 @@ export class Transport {
                 const code = codeOf(cause);
                 if (code === "NOSESSION") throw new SessionEndedError("the session has ended", { cause });
                 if (/^ERR unknown command .CO\./i.test(messageOf(cause))) {
-                    throw new NotCarouselError("this package needs Carousel: the server has no CO.* commands", { cause });
+                    throw new NotCarouselError(NEEDS_CAROUSEL, { cause });
                 }
                 if (code !== "MOVED" && code !== "ASK") throw cause;
                 address = this.targetOf(cause, request.command[1]);

@@ -5,7 +5,7 @@
 
 import { setImmediate as nextTurn, setTimeout as sleep } from "node:timers/promises";
 
-import { ClosedError, codeOf, isOutage, messageOf, SessionEndedError } from "./errors.js";
+import { ClosedError, codeOf, isOutage, messageOf, NEEDS_CAROUSEL, NotCarouselError, SessionEndedError } from "./errors.js";
 import type { Connection } from "./topology.js";
 import { BLOCK_MS, Request, RETRY_PAUSE_MS, type Transport } from "./transport.js";
 import { unlessAborted, within } from "./waiting.js";
@@ -19,10 +19,10 @@ const RESEND_PAUSE_MS = 500;
 const STAY_MS = 5000;
 /** The connection is closed after so long without a wait. */
 const LINGER_MS = 30_000;
-/** After the cluster has refused `CO.WAIT`, each wait takes a connection for so long. */
-export const FALLBACK_MS = 30_000;
-/** The refusals of a node of version 0.5.0, of a cluster that still has one, and of a user without these commands. */
-const UNSUPPORTED = /unknown command|need peer protocol|'co\.(wait|poll|cancel)'/i;
+/** After the user was denied the shared connection, each wait takes a connection for so long. */
+const FALLBACK_MS = 30_000;
+/** The refusal of a user who may not run these commands. */
+const DENIED = /^NOPERM .*'co\.(wait|poll|cancel)'/;
 
 type PollReply = [id: number, reply: unknown, error: string | null][];
 
@@ -84,6 +84,7 @@ export class Waits {
             if (codeOf(error) === "COMPACTED") throw error;
             if (codeOf(error) === "NOSESSION") throw new SessionEndedError("the session has ended", { cause: error });
             if (codeOf(error) === "LIMIT") throw error;
+            if (messageOf(error).startsWith("ERR unknown command")) throw new NotCarouselError(NEEDS_CAROUSEL, { cause: error });
         }
         if (!this.isShared) return this.#requests.call(new Request(command, { blocks: true }), { signal });
         // An ordinary request throws the refusal as the library's own error.
@@ -160,7 +161,7 @@ export class Waits {
                     await sleep(RETRY_PAUSE_MS);
                     continue;
                 }
-                if (UNSUPPORTED.test(messageOf(error))) this.#fallbackEndMs = performance.now() + FALLBACK_MS;
+                if (DENIED.test(messageOf(error))) this.#fallbackEndMs = performance.now() + FALLBACK_MS;
                 this.#endAll(error);
             }
         }
@@ -212,7 +213,7 @@ export class Waits {
     }
 
     #handleRefusal(wait: Wait | undefined, error: unknown): void {
-        if (isOutage(error) || UNSUPPORTED.test(messageOf(error))) throw error;
+        if (isOutage(error) || DENIED.test(messageOf(error))) throw error;
         wait?.end({ error });
     }
 

@@ -324,6 +324,15 @@ for (const [library, connect] of Object.entries(libraries)) {
         assert.deepEqual([await client.get("last"), await client.exists("boss", "b")], ["me", 0]);
     });
 
+    await check("a server before 0.6.0 is named as too old", async () => {
+        const tooOld = { name: "NotCarouselError", message: /0\.6\.0 or later/ };
+        const outdated = open(connect(ports.outdated));
+        await assert.rejects(outdated.lock("a"), tooOld);
+        const states = outdated.watch("a");
+        assert.deepEqual((await states.next()).value, []);
+        await assert.rejects(states.next(), tooOld);
+    });
+
     await check("bad settings get clear errors", async () => {
         for (const options of [{ ttlMs: 10 }, { marginMs: -1 }, { retryForMs: 0 }]) {
             assert.throws(() => open(connect(ports.node), options), RangeError);

@@ -2,6 +2,8 @@
 
 from typing import Any
 
+NEEDS_CAROUSEL = "this package needs Carousel 0.6.0 or later: the server lacks a CO.* command or option"
+
 
 class CoordinationError(Exception):
     """The base of this package's errors."""
@@ -35,7 +37,7 @@ class VersionConflict(CoordinationError):
 
 
 class NotCarousel(CoordinationError):
-    """The server lacks the `CO.*` commands."""
+    """The server is not Carousel 0.6.0 or later."""
 
 
 class Closed(CoordinationError):

@@ -10,10 +10,10 @@ from contextlib import asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass
 from typing import Any
 
-from ._errors import SessionEnded, Unavailable
+from ._errors import NEEDS_CAROUSEL, NotCarousel, SessionEnded, Unavailable
 from ._transport import RETRY_PAUSE_S, Request, Transport, now
-from ._waits import FALLBACK_S, Outcome, Wait, Waits
-from ._wire import Argument, Command, code_of, slot_of
+from ._waits import Outcome, Wait, Waits
+from ._wire import Argument, Command, slot_of
 
 #: How far a request number may be above the finished ones. The server stores the replies in between.
 WINDOW = 32
@@ -21,8 +21,8 @@ WINDOW = 32
 UNACKNOWLEDGED_MAX = 512
 #: Further holders and waiters of a slot get another session. The server's limit is 1,024.
 ENTRIES_MAX = 1000
-#: How an older node, or a cluster that still has one, refuses an option of `CO.OPEN`.
-REFUSED_OPTION = re.compile("NOFLUSH|need peer protocol|syntax error|wrong number of arguments")
+#: How a server before 0.6.0 refuses the options of `CO.OPEN`.
+UNKNOWN_OPTION = re.compile("syntax error|wrong number of arguments")
 
 
 @dataclass(frozen=True)
@@ -44,37 +44,6 @@ class Timing:
         return now() + self.retry_s
 
 
-class Opener:
-    """Opens sessions with the options that the cluster takes."""
-
-    def __init__(self, timing: Timing, requests: Transport) -> None:
-        self._timing = timing
-        self._requests = requests
-        self._anonymous_until = -math.inf
-
-    async def open(self, key: Argument) -> Any:
-        """Returns the session's id."""
-        command: Command = ["CO.OPEN", key, math.ceil(self._timing.ttl_s * 1000)]
-        deadline = self._timing.deadline()
-        if now() >= self._anonymous_until:
-            host = os.fsencode(socket.gethostname())[:255]
-            if session := await self._try([*command, "NOFLUSH", "HOST", host, "PID", os.getpid()], deadline):
-                return session
-            self._anonymous_until = now() + FALLBACK_S
-        # A cluster refuses `NOFLUSH` while it has a node of version 0.3.0.
-        session = await self._try([*command, "NOFLUSH"], deadline)
-        return session or await self._requests.call(Request(command), deadline)
-
-    async def _try(self, command: Command, deadline: float) -> Any:
-        """Returns `None` if an option is refused."""
-        try:
-            return await self._requests.call(Request(command), deadline)
-        except Exception as error:
-            if not code_of(error) or not REFUSED_OPTION.search(str(error)):
-                raise
-            return None
-
-
 @dataclass(frozen=True)
 class SessionConfig:
     """What the sessions of one coordinator share."""
@@ -82,7 +51,6 @@ class SessionConfig:
     timing: Timing
     requests: Transport
     waits: Waits
-    opener: Opener
     #: Arranges for the heartbeats of a session that has been opened.
     on_open: Callable[["Session"], None]
 
@@ -270,12 +238,23 @@ class Session:
 
     async def _open(self) -> None:
         try:
-            self.id = await self._config.opener.open(self._key)
+            self.id = await self._request_id()
         except Exception as error:
             self._failure = error
             self.end()
         else:
             self._config.on_open(self)
+
+    async def _request_id(self) -> Any:
+        ttl_ms = math.ceil(self.timing.ttl_s * 1000)
+        host = os.fsencode(socket.gethostname())[:255]
+        request = Request(["CO.OPEN", self._key, ttl_ms, "NOFLUSH", "HOST", host, "PID", os.getpid()])
+        try:
+            return await self._requests.call(request, self.timing.deadline())
+        except Exception as error:
+            if UNKNOWN_OPTION.match(str(error)):
+                raise NotCarousel(NEEDS_CAROUSEL) from error
+            raise
 
     @contextmanager
     def _in_use(self) -> Iterator[None]:

@@ -8,7 +8,7 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcon
 from typing import Any
 
 from ._connection import Address, Connection
-from ._errors import Closed, NotCarousel, OutcomeUnknown, SessionEnded, Unavailable
+from ._errors import NEEDS_CAROUSEL, Closed, NotCarousel, OutcomeUnknown, SessionEnded, Unavailable
 from ._health import GRACE_S, Health
 from ._libraries import is_a
 from ._topology import Topology
@@ -276,7 +276,7 @@ class Transport:
                 if code == "NOSESSION":
                     raise SessionEnded("the session has ended") from error
                 if str(error).startswith("unknown command 'CO."):
-                    raise NotCarousel("this package needs Carousel: the server has no CO.* commands") from error
+                    raise NotCarousel(NEEDS_CAROUSEL) from error
                 if code not in ("MOVED", "ASK"):
                     raise
                 address = self.target_of(error)

@@ -13,7 +13,7 @@ from itertools import count, islice
 from typing import Any
 
 from ._connection import Connection
-from ._errors import Compacted, SessionEnded
+from ._errors import NEEDS_CAROUSEL, Compacted, NotCarousel, SessionEnded
 from ._transport import BLOCK_MS, OUTAGE_CODES, RETRY_PAUSE_S, Request, Transport, answer_within, is_outage, now
 from ._wire import Command, text
 
@@ -25,10 +25,12 @@ RESEND_PAUSE_S = 0.5
 STAY_S = 5
 #: The connection is closed after so long without a wait.
 LINGER_S = 30
-#: After the cluster has refused `CO.WAIT`, each wait takes a connection for so long.
+#: After the user was denied the shared connection, each wait takes a connection for so long.
 FALLBACK_S = 30
-#: The refusals of a node of version 0.5.0, of a cluster that still has one, and of a user without these commands.
-UNSUPPORTED = re.compile(r"unknown command|need peer protocol|'co\.(wait|poll|cancel)'", re.IGNORECASE)
+#: The refusal of a user who may not run these commands.
+DENIED = re.compile(r"no permissions .*'co\.(wait|poll|cancel)'")
+#: The refusal of a server before 0.6.0.
+UNKNOWN_COMMAND = "unknown command"
 #: The errors of a single wait that count as an outage.
 WAIT_OUTAGE_CODES = {*OUTAGE_CODES, "LOADING"}
 
@@ -50,6 +52,11 @@ class Wait:
     def end(self, outcome: Outcome) -> None:
         if not self.outcome.done():
             self.outcome.set_result(outcome)
+
+
+def ends_all_waits(error: Exception) -> bool:
+    """Whether the refusal of one wait holds for the whole connection."""
+    return is_outage(error) or bool(DENIED.search(str(error))) or str(error).startswith(UNKNOWN_COMMAND)
 
 
 class Waits:
@@ -93,6 +100,8 @@ class Waits:
                 raise Compacted(outcome.error)
             if outcome.error.startswith("NOSESSION"):
                 raise SessionEnded("the session has ended")
+            if outcome.error.startswith(UNKNOWN_COMMAND):
+                raise NotCarousel(NEEDS_CAROUSEL)
         if not self.is_shared:
             return await self._requests.call(Request(command, blocks=True))
         # An ordinary request raises the refusal as the library's own error.
@@ -164,7 +173,7 @@ class Waits:
                     self._note_outage(self._waits, error)
                     await asyncio.sleep(RETRY_PAUSE_S)
                     continue
-                if UNSUPPORTED.search(str(error)):
+                if DENIED.search(str(error)):
                     self._fallback_end = now() + FALLBACK_S
                 self._end_all(str(error))
 
@@ -208,7 +217,7 @@ class Waits:
         if is_polling:
             self._handle_poll(replies.pop(0), may_move_at)
         for reply in replies:
-            if isinstance(reply, Exception) and (is_outage(reply) or UNSUPPORTED.search(str(reply))):
+            if isinstance(reply, Exception) and ends_all_waits(reply):
                 raise reply
         for wait, reply in zip(batch, replies, strict=False):
             if isinstance(reply, Exception) and not wait.outcome.done():

@@ -14,7 +14,7 @@ from ._health import ConnectionState, Health
 from ._heartbeats import Heartbeats
 from ._libraries import Client
 from ._lock import Lock, QueueEntry
-from ._session import Opener, Session, SessionConfig, Timing
+from ._session import Session, SessionConfig, Timing
 from ._topology import topology_of
 from ._transport import REQUEST_TIMEOUT_S, Transport
 from ._values import UNTRACKED, Entry, Rows, Scope, distinct, entries_of, entry_of
@@ -58,8 +58,7 @@ class Coordinator:
         self._requests: Transport = Transport(topology, REQUEST_TIMEOUT_S, self._health)
         self._waits = Waits(self._requests)
         self._heartbeats = Heartbeats(self._timing, Transport(topology, min(ttl / 5, REQUEST_TIMEOUT_S), self._health))
-        opener = Opener(self._timing, self._requests)
-        self._session_config = SessionConfig(self._timing, self._requests, self._waits, opener, self._heartbeats.add)
+        self._session_config = SessionConfig(self._timing, self._requests, self._waits, self._heartbeats.add)
         # An open session is kept alive by the heartbeats, and it keeps its lock entries alive.
         self._sessions: WeakSet[Session] = WeakSet()
         self._sessions_by_slot: WeakValueDictionary[int, Session] = WeakValueDictionary()

@@ -143,7 +143,7 @@ final class Feed<T> implements Source {
     }
 
     private void handle(Object reply, Throwable error) {
-        if (reply == Waits.UNSUPPORTED) {
+        if (reply == Waits.DENIED) {
             sessions.background.workers.execute(() -> run(this::waitOnOwnConnection));
             return;
         }
@@ -161,7 +161,7 @@ final class Feed<T> implements Source {
         proceed();
     }
 
-    /** For a node that lacks {@code CO.WAIT}. */
+    /** For a user who may not run {@code CO.WAIT}. */
     private void waitOnOwnConnection() throws InterruptedException {
         if (goesOn()) {
             mirror.advance(sessions.requests::callOnce);

@@ -8,6 +8,7 @@ import java.util.concurrent.ExecutionException;
 import java.util.concurrent.Semaphore;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.TimeoutException;
+import java.util.regex.Pattern;
 
 /** The server-side session of one slot: its deadline, its users and its request numbers. */
 final class Session {
@@ -15,8 +16,8 @@ final class Session {
     private static final int ENTRIES_MAX = 1024;
     /** The pause before a wait is repeated. Thousands of waiters may make it at once. */
     private static final long WAIT_PAUSE_MS = 250;
-    /** After so long, a cluster that has refused the process's identity is asked again. */
-    private static final long ANONYMOUS_MS = 30_000;
+    /** How a server before 0.6.0 refuses the options of {@code CO.OPEN}. */
+    private static final Pattern UNKNOWN_OPTION = Pattern.compile("ERR (syntax error|wrong number of arguments)");
 
     final Object key;
     final int slot;
@@ -150,33 +151,14 @@ final class Session {
     }
 
     private Object requestId(Limits limits) throws InterruptedException {
-        if (Clock.nowMs() < owner.anonymousUntilMs) {
-            return requestAnonymousId(limits);
-        }
         List<Object> command = List.of("CO.OPEN", key, owner.timing.ttlMs(), "NOFLUSH");
         try {
             return call(new Request(Wire.concat(command, Identity.arguments())), limits);
         } catch (ServerException error) {
-            // A cluster refuses the identity while it has a node of version 0.5.0.
-            if (!error.code().equals("ERR")) {
-                throw error;
+            if (UNKNOWN_OPTION.matcher(error.getMessage()).lookingAt()) {
+                throw new NotCarouselException(NotCarouselException.NEEDS_CAROUSEL, error);
             }
-        }
-        Object anonymous = requestAnonymousId(limits);
-        owner.anonymousUntilMs = Clock.nowMs() + ANONYMOUS_MS;
-        return anonymous;
-    }
-
-    private Object requestAnonymousId(Limits limits) throws InterruptedException {
-        List<Object> command = List.of("CO.OPEN", key, owner.timing.ttlMs());
-        try {
-            return call(new Request(Wire.concat(command, List.of("NOFLUSH"))), limits);
-        } catch (ServerException error) {
-            // A cluster refuses the option while it has a node of version 0.3.0.
-            if (!error.getMessage().matches("(?s)ERR .*(NOFLUSH|wrong number of arguments).*")) {
-                throw error;
-            }
-            return call(new Request(command), limits);
+            throw error;
         }
     }
 
@@ -221,7 +203,7 @@ final class Session {
             wait.cancel(false);
             removeWait(wait);
         }
-        return reply == Waits.UNSUPPORTED ? call(Request.blocking(command), limits) : reply;
+        return reply == Waits.DENIED ? call(Request.blocking(command), limits) : reply;
     }
 
     private synchronized void addWait(CompletableFuture<Object> wait) {

@@ -20,8 +20,6 @@ final class Sessions {
     final Waits waits;
     final Monitor monitor;
     final Background background;
-    /** Until then, sessions are opened without the process's {@link Identity}, which the cluster has refused. */
-    volatile long anonymousUntilMs = Long.MIN_VALUE;
     private final Map<Integer, Session> bySlot = new ConcurrentHashMap<>();
     private final Set<Session> all = ConcurrentHashMap.newKeySet();
     private volatile boolean isClosed;

@@ -164,7 +164,7 @@ final class Transport {
             return new SessionEndedException("the session has ended", error);
         }
         if (error.getMessage().matches("(?is)ERR unknown command .CO\\..*")) {
-            return new NotCarouselException("this library needs Carousel: the server has no CO.* commands", null);
+            return new NotCarouselException(NotCarouselException.NEEDS_CAROUSEL, null);
         }
         return error;
     }

@@ -14,15 +14,14 @@ import java.util.regex.Pattern;
  * When the connection breaks, the waits are sent again on the next one, and their callers do not notice.
  */
 final class Waits {
-    /** The result of a wait if the node lacks {@code CO.WAIT}. The caller then blocks on a connection of its own. */
-    static final Object UNSUPPORTED = new Object();
-    /** After so long, a cluster without {@code CO.WAIT} is asked again. It may have been upgraded. */
+    /** The result of a wait if the user may not run {@code CO.WAIT}. The caller then blocks on a connection of its own. */
+    static final Object DENIED = new Object();
+    /** After so long, the commands are tried again. The user may have been granted them. */
     private static final long ASK_AGAIN_MS = 30_000;
     /** An outage of a slot moves the waits to another node, but not more often than this. */
     private static final long STAY_MS = 5000;
-    /** From an older node, a cluster that still has one, or a user who may not run the commands. */
-    private static final Pattern REFUSAL = Pattern.compile(
-        "(?is)ERR unknown command.*|ERR .*need peer protocol.*|NOPERM .*'co\\.(wait|poll|cancel)'.*");
+    /** The refusal of a user who may not run the commands. */
+    private static final Pattern REFUSAL = Pattern.compile("(?s)NOPERM .*'co\\.(wait|poll|cancel)'.*");
 
     private final Transport requests;
     private final Background background;
@@ -42,12 +41,12 @@ final class Waits {
     }
 
     /**
-     * Starts a {@code CO.WATCH} or {@code CO.LOCK} that blocks. The result is its reply, its error or {@link #UNSUPPORTED}.
+     * Starts a {@code CO.WATCH} or {@code CO.LOCK} that blocks. The result is its reply, its error or {@link #DENIED}.
      * Completing the future from outside cancels the wait. Its dependents must not block.
      */
     synchronized CompletableFuture<Object> submit(List<Object> command) {
         if (Clock.nowMs() < refusedUntilMs) {
-            return CompletableFuture.completedFuture(UNSUPPORTED);
+            return CompletableFuture.completedFuture(DENIED);
         }
         long id = ++lastId;
         byte[] encoded = Resp.encode(Wire.concat(List.of("CO.WAIT", id), command));
@@ -110,7 +109,7 @@ final class Waits {
             receive(attach(connection));
         } catch (ServerException error) {
             if (!isRefusal(error)) {
-                throw error;
+                throw Transport.translated(error);
             }
             Background.LOG.log(Level.DEBUG, "each wait takes a connection: {0}", error.getMessage());
             synchronized (this) {
@@ -119,7 +118,7 @@ final class Waits {
         } finally {
             detach();
         }
-        endAll(result -> result.complete(UNSUPPORTED));
+        endAll(result -> result.complete(DENIED));
         return null;
     }
 

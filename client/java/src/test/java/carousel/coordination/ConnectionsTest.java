@@ -116,13 +116,25 @@ class ConnectionsTest extends NodeFixture {
     }
 
     @Test
-    void aNodeWithoutTheNewerCommandsServesWatchesAndWaiters() throws Exception {
-        relay.rewrite = request -> request.replaceAll("CO\\.(POLL|WAIT)", "XX.$1").replace("\nPID\r", "\nXXX\r");
-        assertWatchAndWaiterWork(relayed);
+    void aServerWithoutTheOptionsOfASessionIsNamedAsTooOld() {
+        relay.rewrite = request -> request.replace("\nPID\r", "\nPI_\r");
+        NotCarouselException error = assertThrows(NotCarouselException.class, () -> relayed.lock("a"));
+        assertTrue(error.getMessage().contains("0.6.0 or later"), error.getMessage());
     }
 
     @Test
-    void aUserWhoMayNotRunTheNewerCommandsCanWatchAndWait() throws Exception {
+    void aServerWithoutSharedWaitsIsNamedAsTooOld() throws Exception {
+        relay.rewrite = request -> request.replace("CO.POLL", "CO.POL_");
+        Watch<Optional<Versioned>> watch = relayed.watchValue("mode");
+        NotCarouselException error = assertThrows(NotCarouselException.class, () -> {
+            watch.next();
+            watch.next();
+        });
+        assertTrue(error.getMessage().contains("0.6.0 or later"), error.getMessage());
+    }
+
+    @Test
+    void aUserWhoMayNotShareAConnectionCanWatchAndWait() throws Exception {
         for (String command : List.of("poll", "wait")) {
             ask("ACL", "SETUSER", "narrow", "reset", "on", ">secret", "~*", "+@all", "-co." + command);
             assertWatchAndWaiterWork(open("redis://narrow:secret@" + address("node")));

@@ -45,8 +45,8 @@ class Release:
     def upgrade(self, values, check=True):
         return self.helm("upgrade", CHART, "--reuse-values", "--wait", "--set", values, check=check)
 
-    def begin_upgrade(self, values, *options):
-        self.helm("upgrade", CHART, "--reuse-values", "--set", values, *options)
+    def begin_upgrade(self, values):
+        self.helm("upgrade", CHART, "--reuse-values", "--set", values)
         generation = self.stateful_set()["metadata"]["generation"]
         eventually("Kubernetes sees it", lambda: self.stateful_set()["status"].get("observedGeneration") == generation)
 

@@ -66,7 +66,7 @@ def test(directory):
             validate(run("helm", "template", "a" * 40, CHART, "--namespace=shop", *options).stdout)
         validate((PACKAGING / "kubernetes.yaml").read_text())
     with step("the pause before a stop adds to the grace period"):
-        # The reused values of an older chart lack the key.
+        # Reused values may lack the key.
         assert stopping("replicas=3") == stopping("preStopSeconds=null") == (["sleep", "5"], 65)
         assert stopping("preStopSeconds=90") == (["sleep", "90"], 150)
         assert stopping("preStopSeconds=0") == (None, 60)

@@ -74,7 +74,7 @@ replace() {
 set -f
 trap 'exit 0' TERM
 if ! command -v curl >/dev/null || ! command -v jq >/dev/null; then
-    echo "The image lacks curl or jq. Use the image of Carousel 0.2.0 or later." >&2
+    echo "The image lacks curl or jq. Use an image that is built from packaging/Dockerfile." >&2
     exit 1
 fi
 while :; do

@@ -4,7 +4,7 @@ Nothing depends on `standalone` either, because `cluster-admin mode` can switch 
 */}}
 {{- define "carousel.node" -}}
 {{- $tls := .Values.tls.enabled }}
-{{- /* The reused values of an older chart lack this key. `default` would also replace a 0. */}}
+{{- /* `--reuse-values` keeps the values of the chart that installed the release, which may lack this key. `default` would also replace a 0. */}}
 {{- $pause := ternary .Values.preStopSeconds 5 (hasKey .Values "preStopSeconds") | int }}
 {{- $scheme := ternary "HTTPS" "HTTP" $tls -}}
 metadata:
@@ -127,18 +127,7 @@ spec:
 {{ list (include "carousel.node" . | fromYaml) (int .Values.replicas) .Values.updateStrategy | toJson | sha256sum }}
 {{- end }}
 
-{{/* The reused values of chart 0.1.0 have no strategy, and keep that chart's behaviour. */}}
+{{/* `--reuse-values` keeps the values of the chart that installed the release, which may lack this key. Such a release has no updater. */}}
 {{- define "carousel.updateStrategy" -}}
 {{ .Values.updateStrategy | default "Kubernetes" }}
-{{- end }}
-
-{{/*
-Not empty if Kubernetes runs this update: by choice, or because it comes from chart 0.1.0. That chart left `rollingUpdate` at its default.
-OnDelete forbids the field, and a server-side apply can remove it only after an earlier one has set it.
-*/}}
-{{- define "carousel.kubernetesUpdates" -}}
-{{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "carousel.name" .) }}
-{{- $hash := dig "metadata" "annotations" "carousel/pod-hash" "" $running }}
-{{- $strategy := include "carousel.updateStrategy" . }}
-{{- if or (eq $strategy "Kubernetes") (and $running (not $hash) (eq $strategy "RollingUpdate")) }}yes{{ end }}
 {{- end }}

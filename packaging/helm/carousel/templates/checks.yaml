@@ -59,12 +59,12 @@
   {{- range (lookup "apps/v1" "StatefulSet" .Release.Namespace "").items }}
     {{- $notes := .metadata.annotations | default dict }}
     {{- $isOwn := and (hasKey $notes "carousel/fixed-values") (eq (get $notes "meta.helm.sh/release-name") $.Release.Name) }}
-    {{- if and $isOwn (eq (get $notes "carousel/chart" | default $.Chart.Name) $.Chart.Name) }}
+    {{- if and $isOwn (eq (get $notes "carousel/chart") $.Chart.Name) }}
       {{- fail (printf "fullnameOverride cannot change from %q to %q. The nodes would start on new volumes." .metadata.name $name) }}
     {{- end }}
   {{- end }}
 {{- end }}
 
-{{- if and $running (include "carousel.kubernetesUpdates" .) (lt (int (dig "status" "readyReplicas" 0 $running)) (int $running.spec.replicas)) }}
-  {{- fail "Kubernetes would run this update, and could stop a healthy pod while another is not ready. Wait, or upgrade twice: with updateStrategy=OnDelete (and --server-side=false in Helm 4), then with updateStrategy=RollingUpdate." }}
+{{- if and $running (eq (include "carousel.updateStrategy" .) "Kubernetes") (lt (int (dig "status" "readyReplicas" 0 $running)) (int $running.spec.replicas)) }}
+  {{- fail "Kubernetes would run this update, and could stop a healthy pod while another is not ready. Wait, or upgrade twice: with updateStrategy=OnDelete, then with updateStrategy=RollingUpdate." }}
 {{- end }}

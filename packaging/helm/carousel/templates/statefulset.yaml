@@ -13,17 +13,11 @@ spec:
   replicas: {{ int .Values.replicas }}
   # After a full stop, no member is ready until a majority runs.
   podManagementPolicy: Parallel
-  {{- if include "carousel.kubernetesUpdates" . }}
+  {{- if eq (include "carousel.updateStrategy" .) "Kubernetes" }}
   updateStrategy: { type: RollingUpdate, rollingUpdate: { partition: 0 } }
   {{- else }}
   # The updater replaces outdated pods.
-  updateStrategy:
-    type: OnDelete
-    {{- /* Chart 0.1.0 left this field to Kubernetes, so a client-side apply does not remove it unasked. */}}
-    {{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "carousel.name" .) }}
-    {{- if not (dig "metadata" "annotations" "carousel/pod-hash" "" $running) }}
-    rollingUpdate: null
-    {{- end }}
+  updateStrategy: { type: OnDelete }
   {{- end }}
   # A node that was stopped without a drain may hold the last copy of a slot.
   persistentVolumeClaimRetentionPolicy: { whenDeleted: Retain, whenScaled: Retain }

@@ -1,7 +1,7 @@
-"""Applications run through faults, a regrouping, a backup and its restore, with all features on.
+"""Applications run through an upgrade, faults, a regrouping, a backup and its restore, with all features on.
 
-The build in CAROUSEL_BEFORE_DIR, which must be 0.5.0, grows the cluster to nine nodes. The test drops packets, so it
-needs a network namespace of its own. pytest collects this file only when it is named: `.ci/long everything`.
+The last release, in CAROUSEL_BEFORE_DIR, grows the cluster to nine nodes. The test drops packets, so it needs a
+network namespace of its own. pytest collects this file only when it is named: `.ci/long everything`.
 """
 
 import json
@@ -18,9 +18,8 @@ from checked_cache import PREFIX, Cache
 from deployment import databases, primary_of
 from issuing import LEAF, Issuer, as_flags
 from ports import ask, info
-from test_replica_sets import doctor
-from upgrade import BEFORE, CURRENT, start
-from upgrade_proxy import await_newest_protocol, old_admin
+from releases import BEFORE, CURRENT, SHARDS, assert_all_decoded, await_newest_protocol, old_admin, start
+from test_replica_sets import doctor, scatter
 
 NODES = 9
 COPIES = 3
@@ -43,20 +42,21 @@ def tls_settings(directory):
 
 
 def new_node(cluster, tls, number):
-    node = cluster.new_node(shards=3, tls=True, settings=[*tls, "--zone", ZONES[number % len(ZONES)]])
+    node = cluster.new_node(shards=SHARDS, tls=True, settings=[*tls, "--zone", ZONES[number % len(ZONES)]])
     node.member_port = node.tls_port
     return node
 
 
 def grown_cluster(directory, tls):
-    """A standalone cluster with a rule, to which the older build has added six nodes one by one."""
+    """A standalone cluster with a rule, which the last release has grown to nine nodes. Its slots are scattered."""
     cluster = harness.Cluster(directory, lease_ms=harness.SHORT_LEASE_MS)
     cluster.nodes = [start(new_node(cluster, tls, number), BEFORE) for number in range(NODES)]
     first = cluster.nodes[0]
     old_admin(first, "create", "--standalone", *(node.address for node in cluster.nodes[:3]))
     old_admin(first, "database", "shard", 0, *RULE)
-    for node in cluster.nodes[3:]:
-        old_admin(first, "add-node", node.address, "--rebalance", "--wait")
+    old_admin(first, "add-node", *(node.address for node in cluster.nodes[3:]), "--rebalance", "--wait")
+    scatter(cluster)
+    old_admin(first, "config", "set", "compress-values", "yes", "local-reads", "yes")
     cluster.settled()
     return cluster
 
@@ -147,7 +147,7 @@ def await_compression(cluster, share):
 def assert_no_crash(cluster):
     for node in cluster.nodes:
         assert "panicked" not in node.log_path.read_text()
-        assert "does not decode" not in node.log_path.read_text()
+    assert_all_decoded(cluster)
 
 
 def await_local_reads(cluster):
@@ -199,9 +199,8 @@ def test_applications_outlast_faults_a_regrouping_and_a_restore(tmp_path, stop_s
 
     with Applications(cluster, ca, cache) as applications:
         applications.start(JOBS)
-        upgrade(applications)
-        cluster.admin("config", "set", "compress-values", "yes", "local-reads", "yes")
         applications.start_watches()
+        upgrade(applications)
         await_compression(cluster, 0.9)
         await_local_reads(cluster)
         run_faults(applications)

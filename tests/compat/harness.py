@@ -315,9 +315,9 @@ def settled(nodes, admin_flags=(), balanced=False, seconds=60):
         # This fails while a node is unreachable, a slot is down or a copy is behind.
         report = json.loads(admin(node, *admin_flags, "status", "--json"))
         assert len(report["nodes"]) == len(nodes) and not report["rebalance"], report
-        # Earlier versions lack these two fields. Copies also count as lacking until a new member is given its share.
-        assert not report.get("problems"), report
-        assert not report.get("slots_lacking_copy") or not all(member["slots"] for member in report["nodes"]), report
+        assert not report["problems"], report
+        # Copies also count as lacking until a new member is given its share.
+        assert not report["slots_lacking_copy"] or not all(member["slots"] for member in report["nodes"]), report
         shares = [member["primaries"] for member in report["nodes"]]
         assert not balanced or min(shares) > 0.99 * max(shares), report
         if node.sentinel_port:

@@ -45,7 +45,6 @@ def test_a_backup_restores_into_each_mode_and_can_bring_its_rule(tmp_path):
 
     admin(unsharded, "import", "--from", source.address, "--replace")
     assert_whole(unsharded)
-    assert "upgrade cluster-admin" in ask(source.port, "CAROUSEL", "CUT", "LAYOUT").text
 
 
 def test_an_archive_a_standby_and_a_bridge_follow_changes_of_rule(tmp_path):

@@ -1,6 +1,6 @@
-"""A rolling upgrade with load on every proxy port, from the build in CAROUSEL_BEFORE_DIR to this one.
+"""A rolling upgrade with load on every proxy port, from the last release in CAROUSEL_BEFORE_DIR to this build.
 
-That build must speak peer protocol 5 or later. pytest collects this file only when it is named: `.ci/long upgrade`.
+It needs that second build, so pytest collects this file only when it is named: `.ci/long upgrade`.
 """
 
 import asyncio
@@ -13,9 +13,7 @@ import pytest
 
 import harness
 from ledger import Ledger
-from moments import refusal
-from ports import Client, ask
-from upgrade import BEFORE, CURRENT, newest_protocol, start, upgrade_note
+from releases import BEFORE, CURRENT, assert_all_decoded, await_newest_protocol, old_admin, old_cluster, start
 
 # At the end of the path, because both directories have a module `load`.
 sys.path.append(str(Path(__file__).parents[1] / "faults"))
@@ -23,34 +21,17 @@ sys.path.append(str(Path(__file__).parents[1] / "faults"))
 from proxy_clients import Round
 from proxy_load import UNSHARDED, ProxyLoad, unsharded_databases
 
-NODES = 3
-
-
-def old_admin(node, *words):
-    return harness.run_tool([BEFORE / "cluster-admin", "--node", node.address, *words])
-
 
 @pytest.fixture
-def old_cluster(tmp_path, stop_servers):
-    cluster = harness.Cluster(tmp_path)
-    for port in harness.free_ports(NODES):
-        cluster.nodes.append(
-            start(harness.carousel(tmp_path, port, lease_ms=harness.SHORT_LEASE_MS, proxy=True), BEFORE)
-        )
-    old_admin(cluster.nodes[0], "create", *(node.address for node in cluster.nodes))
-    cluster.settled()
-    old_admin(cluster.nodes[0], "database", "unshard", *unsharded_databases(NODES))
+def cluster(tmp_path, stop_servers):
+    cluster = old_cluster(tmp_path, proxy=True)
+    old_admin(cluster.nodes[0], "database", "unshard", *unsharded_databases(len(cluster.nodes)))
     return cluster
 
 
 def unsharded_primary(cluster):
     databases = json.loads(old_admin(cluster.nodes[0], "database", "list", "--json"))["databases"]
     return next(node for node in cluster.nodes if node.address == databases[UNSHARDED]["primary"])
-
-
-def await_newest_protocol(cluster):
-    for node in cluster.nodes:
-        harness.eventually(f"{node.name} uses its newest protocol", lambda node=node: not upgrade_note(cluster, node))
 
 
 async def upgrade(cluster):
@@ -68,13 +49,11 @@ async def upgrade(cluster):
     ]
     tags = list({cluster.node_of(tag): tag for tag in (f"t{number}" for number in range(100))}.values())
     proxies = {node: (harness.HOST, node.proxy_port) for node in cluster.nodes}
-    old_protocol, anomalies = newest_protocol(third), []
+    anomalies = []
     for number, (node, end, build) in enumerate(steps, 1):
         shared = Round(f"step{number}", tags, random.Random(number))
         others = [proxy for other, proxy in proxies.items() if other is not node]
-        # While the old build starts, it takes unsharded databases for sharded ones. It gets clients in the next step.
-        used = others if build.samefile(BEFORE) else list(proxies.values())
-        load = ProxyLoad(shared, used, trusts_refused_flushes=False)
+        load = ProxyLoad(shared, list(proxies.values()))
         async with load.running():
             with load.flushing():
                 await asyncio.to_thread(end)
@@ -85,64 +64,32 @@ async def upgrade(cluster):
                     await asyncio.to_thread(await_newest_protocol, cluster)
         anomalies += [f"step {number}: {anomaly}" for anomaly in await load.audit(cluster.directory)]
         print(f"step {number}:", ", ".join(f"{times} {what}" for what, times in sorted(shared.tally.items())))
-        if node is not third and newest_protocol(node) > old_protocol:
-            assert f"still uses peer protocol {old_protocol}" in upgrade_note(cluster, node)
     assert not anomalies, "\n".join([f"the histories are in {cluster.directory}", *anomalies])
-    for node in cluster.nodes:
-        assert "does not decode" not in node.log_path.read_text()
+    assert_all_decoded(cluster)
     harness.admin(first, "check", "--deep")
 
 
-def test_a_cluster_is_upgraded_node_by_node_under_proxy_load(old_cluster):
+def test_a_cluster_is_upgraded_node_by_node_under_proxy_load(cluster):
     # A node dies with the thread that started it, so all checks run before the event loop ends.
-    asyncio.run(upgrade(old_cluster))
+    asyncio.run(upgrade(cluster))
 
 
-def test_mixed_nodes_move_slots_and_catch_up_and_modes_change_after_the_last_upgrade(old_cluster):
-    cluster, database = old_cluster, 15
+def test_mixed_nodes_move_slots_change_modes_and_catch_up(cluster):
+    database = 15
     first, second, third = cluster.nodes
     with Ledger([node.proxy_port for node in cluster.nodes], (database,)) as ledger:
-        newest = cluster.add(lease_ms=harness.SHORT_LEASE_MS, proxy=True)
+        newest = cluster.add()
         cluster.admin("rebalance", "--wait")
-        if newest_protocol(first) < 7:
-            for change in (["mode", "standalone"], ["database", "unshard", database]):
-                assert "upgrade" in refusal(newest, *change).lower()
+        cluster.admin("database", "unshard", database, node=newest)
+        ledger.await_writes()
+        old_admin(first, "database", "shard", database)
         for node, build in [(newest, CURRENT), (first, BEFORE), (first, CURRENT), (second, CURRENT), (third, CURRENT)]:
             node.kill()
             ledger.await_writes()
             start(node, build)
-            cluster.settled(balanced=True)
+            cluster.settled(balanced=True, seconds=120)
         await_newest_protocol(cluster)
     cluster.admin("mode", "standalone")
     ledger.check(first.port)
+    assert_all_decoded(cluster)
     cluster.admin("check", "--deep")
-
-
-def test_database_rules_wait_for_the_last_upgrade(old_cluster):
-    first, *others = old_cluster.nodes
-    if newest_protocol(first) >= 7:
-        pytest.skip("the older build has these rules")
-
-    def restart(node):
-        node.stop()
-        start(node, CURRENT)
-        old_cluster.settled()
-
-    restart(first)
-    for rule in ("db=9", "resetdbs", "(db=9)"):
-        assert "need peer protocol 7" in ask(first.port, "ACL", "SETUSER", "shop", rule).text
-    assert ask(first.port, "ACL", "SETUSER", "shop", "on", "nopass", "+@all", "alldbs") == "OK"
-    assert ask(first.port, "ACL", "LIST") == ask(others[0].port, "ACL", "LIST")
-    others[0].argv += ["--user", "declared", "on", "nopass", "+@all", "db=9"]
-    restart(others[0])
-    harness.eventually("the node says why it waits", lambda: "need peer protocol 7" in others[0].log_path.read_text())
-    assert "declared" not in ask(others[1].port, "ACL", "USERS")
-    restart(others[1])
-    await_newest_protocol(old_cluster)
-    harness.eventually("the line is stored", lambda: "declared" in ask(first.port, "ACL", "USERS"))
-    assert ask(first.port, "ACL", "SETUSER", "shop", "db=9") == "OK"
-    for node in old_cluster.nodes:
-        for name in ("shop", "declared"):
-            with Client(node.port) as client:
-                assert client.pipeline(["AUTH", name, "any"], ["SELECT", 9]) == ["OK", "OK"]
-                assert client.call("SELECT", 0).text.startswith("NOPERM")

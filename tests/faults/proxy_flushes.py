@@ -42,8 +42,8 @@ class Contents:
 
 
 class Flusher:
-    def __init__(self, shared: Round, endpoint: Endpoint, *, trusts_refusals: bool) -> None:
-        self.shared, self.endpoint, self.trusts_refusals = shared, endpoint, trusts_refusals
+    def __init__(self, shared: Round, endpoint: Endpoint) -> None:
+        self.shared, self.endpoint = shared, endpoint
         self.contents = Contents()
 
     async def cycle(self) -> bool:
@@ -56,7 +56,7 @@ class Flusher:
             if reply == NOT_SENT:
                 return False
             outcome = shared.outcome("flushes", reply)
-            contents.note_flush("unknown" if outcome == "refused" and not self.trusts_refusals else outcome)
+            contents.note_flush(outcome)
             keys = [f"{shared.name}:{next(shared.numbers)}" for _ in range(KEYS)]
             stored = await connection.pipeline([("SET", key, key) for key in keys])
             for key, answer in zip(keys, stored, strict=True):

@@ -35,11 +35,9 @@ def check_the_checkers() -> None:
 
 
 class ProxyLoad:
-    """The clients of one round. Before peer protocol 6, a refused flush may have run in part."""
+    """The clients of one round."""
 
-    def __init__(
-        self, shared: Round, proxies: Sequence[tuple[str, int]], *, trusts_refused_flushes: bool = True
-    ) -> None:
+    def __init__(self, shared: Round, proxies: Sequence[tuple[str, int]]) -> None:
         self.shared, self.tasks = shared, asyncio.TaskGroup()
         by_database = [[Endpoint(*proxy, database) for proxy in proxies] for database in (SHARDED, UNSHARDED)]
         self.endpoints = list(itertools.chain(*by_database))
@@ -51,7 +49,7 @@ class ProxyLoad:
         self.subscribers = [Subscriber(shared, endpoint, self.endpoints) for endpoint in by_database[SHARDED]]
         self.queues = [Queue(shared, endpoints, pop) for endpoints in by_database for pop in POPS]
         self.flushers = [
-            Flusher(shared, Endpoint(*proxy, 2 * pair + mode), trusts_refusals=trusts_refused_flushes)
+            Flusher(shared, Endpoint(*proxy, 2 * pair + mode))
             for pair, proxy in enumerate(proxies, 1)
             for mode in (SHARDED, UNSHARDED)
         ]

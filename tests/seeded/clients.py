@@ -168,7 +168,7 @@ class Flushes(Workload):
 
     def __init__(self, scene: Scene) -> None:
         super().__init__(scene)
-        self.flusher = Flusher(scene, scene.dice.choice(scene.endpoints(self.DATABASE)), trusts_refusals=True)
+        self.flusher = Flusher(scene, scene.dice.choice(scene.endpoints(self.DATABASE)))
 
     def clients(self) -> Iterator[Task]:
         yield self.repeat(self.cycle, 0.1)

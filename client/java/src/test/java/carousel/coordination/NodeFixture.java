@@ -10,7 +10,10 @@ import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Timeout;
 
-/** For tests that need servers. {@code tests/compat/test_java_package.py} starts them, and gives their ports as properties. */
+/**
+ * For tests that need servers. {@code tests/compat/coordination/test_java_package.py} starts them, and gives their ports as
+ * properties.
+ */
 @Timeout(120)
 abstract class NodeFixture {
     Coordinator coordinator;

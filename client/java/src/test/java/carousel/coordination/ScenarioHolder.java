@@ -13,7 +13,7 @@ import java.util.concurrent.Semaphore;
 import java.util.stream.Collectors;
 import java.util.stream.IntStream;
 
-/** The Java holder of the lock scenarios. {@code tests/compat/holders.py} describes its input and output. */
+/** The Java holder of the lock scenarios. {@code tests/compat/helpers/holders.py} describes its input and output. */
 final class ScenarioHolder {
     private final String name = System.getProperty("name");
     private final Coordinator coordinator;

@@ -1,14 +1,51 @@
-//! What an archive says about itself: its nodes' settings and the keys that they hold.
+//! What an archive says about itself: its nodes' settings and what they hold.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Deserializer};
 
+use crate::formats::probe::Probe;
+
+/// The part of `manifest.json` that says how to start the nodes.
 #[derive(Deserialize)]
 pub struct Manifest {
     /// The settings of each node, by the name of its data directory.
     pub nodes: BTreeMap<String, BTreeMap<String, String>>,
+    /// The cluster secret.
+    pub secret: Option<String>,
+    /// See `tests/fixtures/writer/archive.py`.
+    #[serde(default)]
+    pub has_masked_checksums: bool,
+}
+
+/// The part of `manifest.json` that says what the nodes must hold.
+#[derive(Deserialize)]
+pub struct Contents {
     pub keys: Vec<Entry>,
+    /// How many more keys each database has. The probes read them.
+    #[serde(default)]
+    other_keys: BTreeMap<u16, usize>,
+    #[serde(default)]
+    pub probes: Vec<Probe>,
+    /// The modes after an interrupted change has ended.
+    #[serde(default)]
+    pub modes: Modes,
+}
+
+impl Contents {
+    pub fn key_count(&self, db: u16) -> usize {
+        let listed = self.keys.iter().filter(|entry| entry.db == db).count();
+        listed + self.other_keys.get(&db).unwrap_or(&0)
+    }
+}
+
+#[derive(PartialEq, Debug, Default, Deserialize)]
+pub struct Modes {
+    pub is_standalone: bool,
+    /// It includes the partly sharded databases.
+    pub unsharded: BTreeSet<u16>,
+    /// The spread prefixes of each partly sharded database.
+    pub prefixes: BTreeMap<u16, Vec<String>>,
 }
 
 /// One key and its contents.

@@ -1,15 +1,17 @@
 //! Data directories of every released format open in the current server, with nothing missing.
 //!
 //! `tests/fixtures/write_format.py` writes the archives. A new format needs one more row in `formats!`.
+//! [`releases`] has a cluster of each release.
 
 mod backup;
 mod fixture;
 mod manifest;
 mod nodes;
+mod probe;
+mod releases;
 mod rewind;
 
 use fixture::Fixture;
-use manifest::{Entry, Kind};
 
 macro_rules! formats {
     ($($name:ident: $directory:literal;)*) => {
@@ -34,34 +36,25 @@ formats! {
 }
 
 async fn keeps_every_value(format: &str, name: &str) {
-    let Fixture { mut nodes, mut entries, lock } = Fixture::unpack(format, name);
+    let Fixture { mut nodes, mut contents, lock } = Fixture::unpack(format, name);
     nodes.start().await;
-    nodes.assert_holds(&entries).await;
+    nodes.assert_holds(&contents).await;
 
-    for entry in &mut entries {
-        let (command, arguments) = entry.grow();
-        nodes.write(entry.db, command, &entry.key, &arguments).await;
-    }
-    for number in 0..100 {
-        let key = format!("new:{number}").into_bytes();
-        let items = vec![format!("value {number}").into_bytes()];
-        nodes.write(0, "SET", &key, &items).await;
-        entries.push(Entry { db: 0, key, kind: Kind::String, items, expires_ms: None });
-    }
-    nodes.assert_holds(&entries).await;
+    nodes.change_every_key(&mut contents).await;
+    nodes.assert_holds(&contents).await;
 
     nodes.await_one_hash_seed().await;
 
     // The new writes are in the log only.
     nodes.kill();
     nodes.start().await;
-    nodes.assert_holds(&entries).await;
+    nodes.assert_holds(&contents).await;
 
     // Now everything is in a checkpoint of the current format.
     nodes.save().await;
     nodes.stop().await;
     nodes.start().await;
-    nodes.assert_holds(&entries).await;
+    nodes.assert_holds(&contents).await;
 
     drop(nodes);
     drop(lock);

@@ -1,28 +1,52 @@
 //! The nodes of a fixture, and a client for them. Stock cluster clients do not reach other databases than the first.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 
-use carousel_tests::cluster::run_admin;
+use carousel_tests::cluster::{Said, run_admin};
 use carousel_tests::wait::same;
 use carousel_tests::{LIMIT, Server, eventually, until};
 use redis::aio::MultiplexedConnection;
 use redis::{AsyncConnectionConfig, Cmd, FromRedisValue, RedisResult, cmd};
 
-use crate::formats::manifest::Entry;
+use crate::formats::manifest::{Contents, Entry, Kind};
 
 /// The default of the setting `databases`.
 const DATABASES: u16 = 16;
 
 pub struct Node {
     server: Server,
-    address: String,
+    address: SocketAddr,
+    /// Only a proxy port reaches the unsharded databases of a sharded cluster.
+    proxy: Option<SocketAddr>,
     /// By database.
     connections: BTreeMap<u16, MultiplexedConnection>,
 }
 
 impl Node {
-    pub fn new(server: Server, address: String) -> Self {
-        Self { server, address, connections: BTreeMap::new() }
+    pub fn new(server: Server, settings: &BTreeMap<String, String>) -> Self {
+        let with_host = |port: &String| format!("{}:{port}", settings["bind"]).parse().expect("an address");
+        let address = with_host(&settings["port"]);
+        let proxy = settings.get("proxy-port").map(with_host);
+        Self { server, address, proxy, connections: BTreeMap::new() }
+    }
+
+    /// Starts the process, unless it runs.
+    pub fn spawn(&mut self) {
+        if !self.server.is_running() {
+            self.connections.clear();
+            self.server.spawn();
+        }
+    }
+
+    /// Runs `cluster-admin WORDS` against this node.
+    pub async fn admin(&self, words: &[&str]) -> Said {
+        run_admin(&[&["--node", &self.address.to_string()], words].concat()).await
+    }
+
+    /// Where the test sends commands on keys.
+    pub fn data_address(&self) -> SocketAddr {
+        self.proxy.unwrap_or(self.address)
     }
 
     async fn query<T: FromRedisValue>(&mut self, db: u16, command: &Cmd) -> RedisResult<T> {
@@ -30,7 +54,7 @@ impl Node {
             let config = AsyncConnectionConfig::new()
                 .set_response_timeout(Some(LIMIT))
                 .set_connection_timeout(Some(LIMIT));
-            let client = redis::Client::open(format!("redis://{}/{db}", self.address))?;
+            let client = redis::Client::open(format!("redis://{}/{db}", self.data_address()))?;
             self.connections.insert(db, client.get_multiplexed_async_connection_with_config(&config).await?);
         }
         command.query_async(self.connections.get_mut(&db).expect("just connected")).await
@@ -40,16 +64,17 @@ impl Node {
 pub struct Nodes(pub Vec<Node>);
 
 impl Nodes {
-    /// Starts all nodes, and waits until each reports that every slot is served and no copy is behind.
+    /// Starts the nodes that do not run, and waits until each reports that every slot is served and no copy is behind.
     pub async fn start(&mut self) {
-        for node in &mut self.0 {
-            node.connections.clear();
-            node.server.spawn();
+        self.0.iter_mut().for_each(Node::spawn);
+        for node in &self.0 {
+            let status = async || node.admin(&["status"]).await;
+            until(format!("{} reports a healthy state", node.address), status, |said| said.code == 0).await;
         }
-        for Node { address, .. } in &self.0 {
-            let status = async || run_admin(&["--node", address, "status"]).await;
-            until(format!("{address} reports a healthy state"), status, |said| said.code == 0).await;
-        }
+    }
+
+    pub fn running(&mut self) -> impl Iterator<Item = &mut Node> {
+        self.0.iter_mut().filter(|node| node.server.is_running())
     }
 
     /// Waits until all nodes have stored the same hash seed, which older data directories do not have.
@@ -79,13 +104,27 @@ impl Nodes {
         }
     }
 
-    pub async fn write(&mut self, db: u16, command: &str, key: &[u8], arguments: &[Vec<u8>]) {
+    /// Adds an item to each listed key, and adds some keys.
+    pub async fn change_every_key(&mut self, contents: &mut Contents) {
+        for entry in &mut contents.keys {
+            let (command, arguments) = entry.grow();
+            self.write(entry.db, command, &entry.key, &arguments).await;
+        }
+        for number in 0..100 {
+            let key = format!("new:{number}").into_bytes();
+            let items = vec![format!("value {number}").into_bytes()];
+            self.write(0, "SET", &key, &items).await;
+            contents.keys.push(Entry { db: 0, key, kind: Kind::String, items, expires_ms: None });
+        }
+    }
+
+    async fn write(&mut self, db: u16, command: &str, key: &[u8], arguments: &[Vec<u8>]) {
         self.query::<()>(db, cmd(command).arg(key).arg(arguments)).await;
     }
 
-    /// Checks the type, contents and expiry time of every entry, and that there are no other keys.
-    pub async fn assert_holds(&mut self, entries: &[Entry]) {
-        for Entry { db, key, kind, items, expires_ms } in entries {
+    /// Checks the type, contents and expiry time of every key, that there are no other keys, and each probe at each node.
+    pub async fn assert_holds(&mut self, contents: &Contents) {
+        for Entry { db, key, kind, items, expires_ms } in &contents.keys {
             let name = format!("{} in database {db}", key.escape_ascii());
             // Each of these commands fails on a key of another type.
             let (command, arguments) = kind.read_command();
@@ -101,22 +140,35 @@ impl Nodes {
         for db in 0..DATABASES {
             // A slot that changes its primary between two of the replies is counted twice or not at all.
             eventually(format!("database {db} has no other keys"), async || {
-                let mut keys = 0;
-                for node in &mut self.0 {
-                    keys +=
-                        node.query::<usize>(db, &cmd("DBSIZE")).await.map_err(|error| error.to_string())?;
-                }
-                same(keys, entries.iter().filter(|entry| entry.db == db).count())
+                let keys = self.count_keys(db).await.map_err(|error| error.to_string())?;
+                same(keys, contents.key_count(db))
             })
             .await;
         }
+        for node in self.running() {
+            for probe in &contents.probes {
+                probe.await_reply(node.data_address()).await;
+            }
+        }
+    }
+
+    async fn count_keys(&mut self, db: u16) -> RedisResult<usize> {
+        let mut keys = 0;
+        for node in self.running() {
+            keys += node.query::<usize>(db, &cmd("DBSIZE")).await?;
+            // A proxy port counts the keys of all nodes.
+            if node.proxy.is_some() {
+                break;
+            }
+        }
+        Ok(keys)
     }
 
     /// Asks each node in turn, until one executes the command.
     async fn query<T: FromRedisValue>(&mut self, db: u16, command: &Cmd) -> T {
         eventually("a node serves the key", async || {
             let mut refusals = Vec::new();
-            for node in &mut self.0 {
+            for node in self.running() {
                 match node.query(db, command).await {
                     Ok(reply) => return Ok(reply),
                     Err(error) if was_not_executed(&error) => refusals.push(error.to_string()),

@@ -39,6 +39,19 @@ impl Node {
         }
     }
 
+    /// Makes the node take its unpacked config file for the original, as after an upgrade in place.
+    ///
+    /// A node with a copied file counts towards no majority until it has caught up, so two of them elect no leader.
+    pub fn hide_copying(&self) {
+        let meta = redb::TableDefinition::<&str, &[u8]>::new("meta");
+        let path = self.server.data_dir().join("config/raft.redb");
+        let database = redb::Database::open(path).expect("the config file opens");
+        let write = database.begin_write().expect("a transaction begins");
+        let had_identity = write.open_table(meta).unwrap().remove("identity").unwrap().is_some();
+        assert!(had_identity, "the config file of {} has no identity", self.address);
+        write.commit().expect("the config file can be written");
+    }
+
     /// Runs `cluster-admin WORDS` against this node.
     pub async fn admin(&self, words: &[&str]) -> Said {
         run_admin(&[&["--node", &self.address.to_string()], words].concat()).await

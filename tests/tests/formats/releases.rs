@@ -70,6 +70,7 @@ async fn keeps_everything(archive: &str) {
 async fn serves_without(archive: &str, late: usize) {
     let Fixture { mut nodes, mut contents, lock } = Fixture::unpack("releases", archive);
     for (index, node) in nodes.0.iter_mut().enumerate() {
+        node.hide_copying();
         if index != late {
             node.spawn();
         }

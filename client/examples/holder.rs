@@ -2,7 +2,7 @@
 //!
 //!     cargo run -p carousel-client --example holder -- NAME TTL-MS MARGIN-MS
 //!
-//! The commands are `lock`, `write`, `release`, `join` and `view`. `tests/compat/test_lock_scenarios.py` drives this program.
+//! The commands are `lock`, `write`, `release`, `join` and `view`. `tests/compat/coordination/test_lock_scenarios.py` drives this program.
 
 mod support;
 

@@ -1,7 +1,7 @@
 //! Ports that belong to one test until it ends, also while its nodes are down.
 //!
 //! The range is divided into blocks. A test owns a block, and the peer ports above it, while it has a UDP socket on the block's first port.
-//! `tests/compat/port_blocks.py` follows the same rule, so tests in any number of processes can run side by side.
+//! `tests/compat/helpers/port_blocks.py` follows the same rule, so tests in any number of processes can run side by side.
 
 use std::cell::RefCell;
 use std::hash::{BuildHasher, RandomState};

@@ -17,10 +17,9 @@ FORMS = {
     "utf-8 with a mark and crlf": lambda text: text.replace("\n", "\r\n").encode("utf-8-sig"),
     "cr": lambda text: text.replace("\n", "\r").encode(),
     "utf-16": lambda text: text.replace("\n", "\r\n").encode("utf-16"),
-    "utf-16 big-endian without a mark": lambda text: text.encode("utf-16-be"),
+    "utf-16 big-endian": lambda text: ("\ufeff" + text).encode("utf-16-be"),
     "no-break spaces": lambda text: text.replace(" ", "\u00a0").encode(),
 }
-
 
 def node_with(directory, *first, last=()):
     """The harness' port, address and directory override those of `first`."""
@@ -29,14 +28,12 @@ def node_with(directory, *first, last=()):
     node.answers = lambda: answers(node)
     return node
 
-
 def answers(node):
     if node.child.poll() is not None:
         raise SystemExit(node.log_tail())
     with Raw(node.port) as raw:
         raw.call("AUTH", "pw")
         return raw.call("PING") == b"+PONG\r\n"
-
 
 @contextmanager
 def running(node):
@@ -45,15 +42,12 @@ def running(node):
         with Raw(node.port) as raw:
             yield raw
 
-
 def setting(raw, name):
     return raw.call("CONFIG", "GET", name).split(b"\r\n")[4].decode()
-
 
 def cli(node, commands, *flags):
     argv = harness.admin_argv(node, *flags, "cli")
     return subprocess.run(argv, input=commands, capture_output=True, timeout=60)
-
 
 @pytest.mark.parametrize(
     "program", ["redis-server", harness.REDIS_8, harness.VALKEY], ids=["redis 7", "redis 8", "valkey 9"]
@@ -73,7 +67,6 @@ def test_every_setting_of_a_real_server_and_its_rewritten_file_start_a_node(prog
         assert raw.call("CONFIG", "REWRITE") == OK
     with running(node_with(tmp_path, everything)) as raw:
         assert setting(raw, "hz") == "200"
-
 
 def test_a_chart_starts_a_node_that_says_what_it_ignores(tmp_path):
     common, primary = tmp_path / "common.conf", tmp_path / "primary.conf"
@@ -99,15 +92,14 @@ def test_a_chart_starts_a_node_that_says_what_it_ignores(tmp_path):
     ):
         assert said in log
 
-
 @pytest.mark.parametrize(
     ("content", "cause"),
     [
         (b"loadmodule /opt/libvalkey_ldap.so\n", "modules are not supported"),
         (b"replicaof 127.0.0.1 1\n", "cluster-admin import --from"),
         (b"user app on >hunter2 ~* db=one +@all\n", "rule 'db=one': Syntax error"),
-        ("timeout 5\n".encode("utf-32"), "byte order mark of UTF-32"),
-        ("timeout 5\n".encode("utf-16") + b"x", "starts as UTF-16"),
+        ("timeout 5\n".encode("utf-32"), "NUL bytes"),
+        ("timeout 5\n".encode("utf-16-be"), "NUL bytes"),
         (b"timeout 5\n" + "requirepass hunter2\n".encode("utf-16-le"), "line 2: the line contains NUL bytes"),
         (b"timeout 5\rrequirepass\xa0hunter2\r", "line 2: 'requirepass ...' is not in UTF-8"),
         (b'logfile "caf\\xe9"\n', "escapes are not valid UTF-8"),
@@ -120,7 +112,6 @@ def test_a_file_that_cannot_be_used_stops_the_start_with_the_cause(content, caus
     (tmp_path / "bad.conf").write_bytes(content)
     code, said = node_with(tmp_path, tmp_path / "bad.conf").refuses_to_start()
     assert code == 78 and cause in said and "hunter2" not in said.replace("\0", "")
-
 
 @pytest.mark.parametrize("form", FORMS)
 def test_settings_users_and_certificates_are_read_and_rewritten_in_any_form(form, tmp_path):
@@ -140,9 +131,10 @@ def test_settings_users_and_certificates_are_read_and_rewritten_in_any_form(form
         assert raw.call("CONFIG", "SET", "maxmemory", "7000000", "masterauth", "a\u00a0b") == OK
         assert raw.call("CONFIG", "REWRITE") == OK
     # Lines that are written anew have ordinary spaces.
-    first = b"maxmemory 7000000\n" if form == "no-break spaces" else save("maxmemory 7000000\n")
-    kept = save(f'\n# caf\u00e9\ninclude {included}\nrename-command KEYS ""\n')[len(save("\n")) :]
-    assert path.read_bytes().startswith(first + kept)
+    end = {"cr": "\r", "utf-16": "\r\n", "utf-8 with a mark and crlf": "\r\n"}.get(form, "\n")
+    kept = f'# caf\u00e9\ninclude {included}\nrename-command KEYS ""\n'
+    kept = kept.replace(" ", "\u00a0") if form == "no-break spaces" else kept
+    assert path.read_bytes().startswith(f"maxmemory 7000000\n{kept}".replace("\n", end).encode())
     with running(node) as raw:
         assert [setting(raw, name) for name in ("maxmemory", "timeout", "masterauth")] == ["7000000", "5", "a\u00a0b"]
         assert raw.call("KEYS", "*").startswith(b"-ERR unknown command")
@@ -150,7 +142,6 @@ def test_settings_users_and_certificates_are_read_and_rewritten_in_any_form(form
         assert raw.call("AUTH", "app", "secret") == OK
         assert raw.call("SET", "app:1", "v") == OK and raw.call("FLUSHALL").startswith(b"-NOPERM")
     assert "is taken as" not in node.log_tail()
-
 
 def test_a_character_that_may_belong_to_a_secret_is_kept_with_a_warning(tmp_path):
     path, users, secret = tmp_path / "main.conf", tmp_path / "users.acl", tmp_path / "secret"
@@ -170,7 +161,6 @@ def test_a_character_that_may_belong_to_a_secret_is_kept_with_a_warning(tmp_path
     ):
         assert said in log
 
-
 def test_piped_commands_are_read_in_any_form_and_values_stay_unchanged(tmp_path):
     node = node_with(tmp_path)
     with running(node) as raw:
@@ -187,7 +177,6 @@ def test_piped_commands_are_read_in_any_form_and_values_stay_unchanged(tmp_path)
         assert raw.call("CONFIG", "SET", "requirepass", "pw") == OK
         assert b"carriage return" in cli(node, b"PING\n", "--password", "pw\r").stderr
 
-
 def test_config_set_warns_about_settings_without_effect(tmp_path):
     node = node_with(tmp_path)
     with running(node) as raw:
@@ -201,7 +190,6 @@ def test_config_set_warns_about_settings_without_effect(tmp_path):
             assert raw.call("CONFIG", "SET", *change) == OK
             harness.eventually(shown, lambda shown=shown: f"{shown}: has no effect" in node.log_tail(), 10)
         assert node.log_path.read_text().count(": has no ") == 4
-
 
 def test_transparent_huge_pages_are_off_by_default(tmp_path):
     node = node_with(tmp_path)

@@ -14,7 +14,7 @@ const PAGES_MAX: usize = 16;
 const LOCKS_READ_MAX: usize = 2000;
 const LOCKS_SHOWN: usize = 20;
 
-/// `null` while the node is loading, or the cluster is being upgraded.
+/// `null` while the node is loading.
 pub(super) async fn document(control: WeakUnboundedSender<ToControl>) -> Value {
     let mut locks = Vec::new();
     let mut missing = Vec::new();

@@ -2,6 +2,7 @@
 
 use std::io;
 
+use carousel_cluster::config::migrate;
 use carousel_peer::rpc::RpcError;
 use carousel_protocol::NodeId;
 use carousel_protocol::resp::{ProtocolError, Reply};
@@ -155,7 +156,8 @@ pub(crate) enum JoinError {
     #[error("{0}")]
     NotMet(String),
     #[error(
-        "{address} runs {}, but the cluster needs peer protocol {needed}. Upgrade that node first", carousel_cluster::config::migrate::describe(*.newest)
+        "{address} runs {}, but the cluster needs peer protocol {needed}. Upgrade that node first",
+        migrate::describe(*.newest)
     )]
     TooOld { address: String, newest: u16, needed: u16 },
     #[error(

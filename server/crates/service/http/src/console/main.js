@@ -69,7 +69,7 @@ async function pollTop() {
   try {
     const top = await load("top");
     if (top) drawTop(top, last?.overview.status?.databases ?? []);
-    else drawNoTop("Not available while this node starts or the cluster is being upgraded.");
+    else drawNoTop("Not available while this node starts.");
   } catch (error) {
     // Each refusal is written to the ACL log, so the page does not ask again.
     if (error instanceof Error && error.cause === 403) return drawNoTop("Needs the permission to run CAROUSEL TOP.");

@@ -36,7 +36,7 @@ const PROBLEMS = {
  * @property {Histogram} commit
  * @property {Slow[]} slow
  * @property {{cpu_s: number, clock_s: number, disk_used: number | null} | null} resources
- * @property {{latency: Histogram, counts: Counts, memory: DataMemory, full_bytes: number | null} | null} service null from an older version
+ * @property {{latency: Histogram, counts: Counts, memory: DataMemory, full_bytes: number | null} | null} service
  *
  * @typedef {{hits: number, misses: number, evictions: number, errors: number}} Counts
  * @typedef {{bytes: number, bytes_max: number | null}} DataMemory

@@ -1,30 +1,28 @@
 //! The simulator's only source of chance: a small generator that is fixed by its seed.
 
-use carousel_commands::Dice;
-
 /// Choices that follow from a seed.
 #[derive(Clone, Debug)]
-pub struct Rng(Dice);
+pub struct Rng(fastrand::Rng);
 
 impl Rng {
     /// A generator; equal seeds give equal sequences.
     pub fn new(seed: u64) -> Self {
-        Self(Dice::new(seed ^ 0x5851_f42d_4c95_7f2d))
+        Self(fastrand::Rng::with_seed(seed))
     }
 
     /// The next 64 bits.
     pub fn next(&mut self) -> u64 {
-        self.0.roll()
+        self.0.u64(..)
     }
 
     /// A number below `n`, which is not zero.
     pub fn below(&mut self, n: u64) -> u64 {
-        self.next() % n
+        self.0.u64(..n)
     }
 
     /// A number in `low..=high`.
     pub fn between(&mut self, low: u64, high: u64) -> u64 {
-        low + self.below(high - low + 1)
+        self.0.u64(low..=high)
     }
 
     /// An index below `n`.
@@ -44,8 +42,6 @@ impl Rng {
 
     /// Puts `items` into a random order.
     pub fn shuffle<T>(&mut self, items: &mut [T]) {
-        for i in (1..items.len()).rev() {
-            items.swap(i, self.index(i + 1));
-        }
+        self.0.shuffle(items);
     }
 }

@@ -48,6 +48,8 @@ pub struct Counts {
     pub power_losses: u64,
     /// Logs that failed.
     pub logs_lost: u64,
+    /// Disks that were full for a while.
+    pub full_disks: u64,
     /// Checkpoints that counted.
     pub checkpoints: u64,
     /// Directions between two nodes that nothing passed for a while.

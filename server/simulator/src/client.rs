@@ -550,6 +550,8 @@ impl World {
                 let other = self.rng.index(self.nodes.len());
                 (self.rng.between(2 * MS, 40 * MS), self.rng.one_in(3).then_some(other))
             }
+            // The write quorum needs a replica that has reported a full log.
+            "MISCONF" if self.checks.counts.full_disks > 0 => return self.end(client, Outcome::Refused),
             "NOQUORUM" => return self.end(client, Outcome::Unknown),
             // What a RENAME was to move has gone.
             _ if text == "ERR no such key" => return self.end(client, Outcome::Answered(reply)),

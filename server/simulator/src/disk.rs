@@ -3,9 +3,8 @@
 use std::collections::BTreeMap;
 
 use carousel_cluster::successor::Gap;
-use carousel_protocol::{NodeId, ShardId, SlotId};
+use carousel_protocol::{ShardId, SlotId};
 use carousel_shard::checkpoint::{CheckpointExtent, SlotStart};
-use carousel_shard::limits::ShardLimits;
 use carousel_shard::transfer::{LogRead, ReadPurpose};
 use carousel_shard::{Shard, ShardOptions};
 use carousel_store::{Compression, Packing};
@@ -101,39 +100,20 @@ pub struct Disk {
     pub version: u64,
 }
 
-/// Half of all processes compress every string. The random seed of a process's hashes decides.
-pub fn packing_of(hash_seed: u64) -> Packing {
-    let compression = if hash_seed.is_multiple_of(2) { Compression::Always } else { Compression::Off };
+/// Half of all processes compress every string. A random number of the process decides.
+pub fn packing_of(random: u64) -> Packing {
+    let compression = if random.is_multiple_of(2) { Compression::Always } else { Compression::Off };
     Packing { compression, ..Packing::default() }
 }
 
 impl Disk {
     /// Builds the shards of a new process from the logs, which are written anew if there are now other shards, or
-    /// if `rewrite` says so.
-    #[expect(clippy::too_many_arguments, reason = "what a start is given, each once")]
-    pub fn load(
-        &mut self,
-        me: NodeId,
-        seats: &[ShardId],
-        shard_count: u16,
-        hash_seed: u64,
-        logged: bool,
-        rewrite: bool,
-        limits: ShardLimits,
-    ) -> Vec<Shard> {
-        let options = |id| ShardOptions {
-            id,
-            shard_count,
-            me,
-            hash_seed,
-            databases: 16,
-            packing: packing_of(hash_seed),
-            memory_bytes_max: None,
-            log: logged,
-            limits,
-        };
-        let mut shards: Vec<_> = seats.iter().map(|id| Shard::new(options(*id))).collect();
-        if !logged {
+    /// if `rewrite` says so. Each of the `seats` gets these options with its own id.
+    pub fn load(&mut self, options: ShardOptions, seats: &[ShardId], rewrite: bool) -> Vec<Shard> {
+        let shard_count = options.shard_count;
+        let mut shards: Vec<_> =
+            seats.iter().map(|&id| Shard::new(ShardOptions { id, ..options.clone() })).collect();
+        if !options.log {
             self.logs = vec![LogFile::default(); seats.len()];
             self.shards = shard_count;
             return shards;

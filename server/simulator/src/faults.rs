@@ -1,6 +1,7 @@
 //! What goes wrong, and what operators do.
 
 use carousel_cluster::config::{ConfigCommand, MemberStatus, Quorums};
+use carousel_cluster::successor::Gap;
 use carousel_protocol::{NodeId, SlotId, SlotRun};
 use carousel_shard::slot::Change;
 
@@ -179,7 +180,7 @@ impl World {
             }
             Fault::ChangeLeader => self.elect(node),
             Fault::OldDisk => match self.nodes[node].backup.take() {
-                Some(backup) => self.replace_disk(node, backup),
+                Some(backup) => self.replace_disk(node, Disk { gap: Gap::Recent, ..backup }),
                 None => self.nodes[node].backup = Some(self.nodes[node].disk.clone()),
             },
             Fault::EmptyDisk => {
@@ -226,7 +227,7 @@ impl World {
                     spec.process = self.rng.next();
                     let state = self.group.latest();
                     let expected = state.members.get(&spec.id).map_or(Default::default(), |m| m.incarnation);
-                    self.operate(ConfigCommand::Register { spec, expected });
+                    self.operate(ConfigCommand::Reregister { spec, expected });
                 }
             }
         }

@@ -4,7 +4,9 @@ use super::healing::LATE_MAP;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use carousel_cluster::config::{ClusterState, ConfigCommand, ConfigReply, MemberSpec, SlotRange, apply};
+use carousel_cluster::config::{
+    ClusterState, ConfigCommand, ConfigReply, MemberSpec, PEER_VERSION, SlotRange, apply,
+};
 use carousel_cluster::controller::{self, Purpose, incarnation_of};
 use carousel_protocol::{NodeId, SlotId, SlotRun};
 
@@ -104,12 +106,14 @@ impl World {
             slots.push(run_of(slot, set));
         }
         slots.push(elsewhere(next, SlotId::COUNT - 1));
-        let command = ConfigCommand::Create {
+        let command = ConfigCommand::CreateVersioned {
             cluster_id: NodeId([0xcc; 20]),
             members,
             slots,
             replicas,
             write_quorum: self.scenario.write_quorum,
+            hash_seed: self.rng.next(),
+            peer_version: PEER_VERSION,
         };
         let reply = self.group.apply(&command);
         assert_eq!(reply, ConfigReply::Done);
@@ -313,7 +317,7 @@ fn show(command: &ConfigCommand) -> String {
                 .collect();
             format!("change {} epoch {epoch:?}", changes.join("; "))
         }
-        ConfigCommand::Register { spec, expected } | ConfigCommand::Reregister { spec, expected } => {
+        ConfigCommand::Reregister { spec, expected } => {
             format!("register {} as {:x} after {expected}", names(&[spec.id]), spec.process)
         }
         ConfigCommand::AddMember(spec) => format!("add {}", names(&[spec.id])),

@@ -3,7 +3,6 @@
 //! A run first mixes these faults and checks safety. Then it leaves one node's faults on for good, and checks liveness: every slot must
 //! take writes, and stay where it is. `CAROUSEL_SIM_HEALING_SEEDS` sets the number of seeds.
 
-use carousel_cluster::config::{ConfigCommand, PEER_VERSION};
 use carousel_cluster::controller::{self, Acks, Condition};
 use carousel_cluster::planted::Bug;
 use carousel_cluster::successor::Gap;
@@ -67,13 +66,14 @@ impl World {
             .any(|seat| seat.core.upkeep().copies_behind() > 0);
         let cores = machine.process.iter().flat_map(|process| &process.seats).map(|seat| &seat.core);
         let stalled = cores.flat_map(|core| core.primary.stalled_nodes(&core.config)).collect();
-        let acks = Acks { stalled, is_slow: false };
+        let acks = Acks { stalled, is_slow: fault == Some(controller::Fault::DiskStalled) };
         Condition { fault, lacks_writes: !machine.disk.is_whole, is_behind, acks, ..Condition::default() }
     }
 
     pub fn block_disk(&mut self, node: usize, until: u64) {
         let fault = self.rng.pick(&[controller::Fault::DiskFull, controller::Fault::DiskStalled]);
         self.say(format_args!("n{node} has {fault:?}"));
+        self.checks.counts.full_disks += u64::from(fault == controller::Fault::DiskFull);
         self.nodes[node].disk_fault = Some((fault, until));
     }
 
@@ -190,8 +190,6 @@ fn run(seed: u64, bug: Option<Bug>) -> Result<(), Violation> {
         ];
         world.needs_leader_links = true;
         world.begin_cluster();
-        let proposal = world.new_id();
-        world.apply(proposal, &ConfigCommand::RaisePeerVersion(PEER_VERSION));
         world.after(100 * MS, Event::Fault);
         world.run_for(FAULTS_FOR);
         world.heal();

@@ -208,9 +208,12 @@ fn seeds_are_busy() {
         (1..=SEEDS).map(|seed| run(seed, STEPS, Plant::Nothing, false).expect("holds")).collect();
     for (outcome, seed) in runs.iter().zip(1..) {
         let counts = outcome.counts;
-        assert!(counts.writes >= 20, "seed {seed} hardly writes: {counts:?}");
+        assert!(counts.writes > 0, "seed {seed} does not write: {counts:?}");
         assert!(counts.moves + counts.recoveries > 0, "seed {seed} neither moves nor recovers: {counts:?}");
     }
+    // With all kinds of faults at the highest rate, a cluster is down for most of its run.
+    let quiet = runs.iter().filter(|outcome| outcome.counts.writes < 20).count();
+    assert!(quiet <= 2, "{quiet} of {SEEDS} seeds hardly write");
     let mean = |what: &str, count: fn(&Counts) -> u64, least: u64| {
         let sum: u64 = runs.iter().map(|outcome| count(&outcome.counts)).sum();
         eprintln!("{what}: {:.1} per seed", sum as f64 / SEEDS as f64);
@@ -234,6 +237,8 @@ fn seeds_are_busy() {
     mean("cancelled plans", |counts| 10 * counts.cancellations, 1);
     mean("repairs", |counts| 40 * counts.repairs, 1);
     mean("loaded copies", |counts| counts.loads, 1);
+    mean("catch-ups from a log", |counts| 10 * counts.log_catch_ups, 1);
+    mean("rewinds", |counts| 40 * counts.rewinds, 1);
     mean("recoveries", |counts| counts.recoveries, 25);
 }
 

@@ -4,15 +4,16 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use carousel_cluster::config::SlotRange;
 use carousel_cluster::controller::{self, Controller, SealReply, SlotReport};
+use carousel_cluster::successor::Gap;
 use carousel_protocol::{Epoch, Incarnation, NodeId, ShardId, SlotId};
 use carousel_shard::checkpoint::{CheckpointExtent, CheckpointStep};
 use carousel_shard::slot::{LinkId, PeerIndex};
-use carousel_shard::{ReadyChange, Reservation, Shard};
+use carousel_shard::{ReadyChange, Reservation, Shard, ShardOptions};
 
 use super::client::Waiting;
 use super::clock::Clock;
 use super::control::Call;
-use super::disk::{Checkpoint, Disk};
+use super::disk::{Checkpoint, Disk, packing_of};
 use super::events::{At, Event, Life};
 use super::healing::Defect;
 use super::links::{ConnId, Side};
@@ -190,7 +191,9 @@ impl World {
     pub fn start(&mut self, node: usize) {
         let life = self.new_life();
         self.nodes[node].paused_until = 0;
-        let hash_seed = self.rng.next();
+        let own_seed = self.rng.next();
+        // A node may have died before it stored the cluster's seed.
+        let has_cluster_seed = !self.rng.one_in(4);
         let rewrite = self.rng.one_in(4);
         if self.scenario.resharding && self.rng.one_in(3) {
             self.nodes[node].shards = self.rng.pick(&[1024, 512]);
@@ -202,9 +205,19 @@ impl World {
         let mut seat_ids: Vec<_> =
             self.scenario.slots.iter().map(|slot| ShardId::of_slot(*slot, shards)).collect();
         seat_ids.dedup();
-        let logged = self.scenario.logging != Logging::Off;
-        let limits = self.scenario.limits;
-        let mut cores = self.nodes[node].disk.load(id, &seat_ids, shards, hash_seed, logged, rewrite, limits);
+        let known = self.group.state(version);
+        let options = ShardOptions {
+            id: seat_ids[0],
+            shard_count: shards,
+            me: id,
+            hash_seed: known.hash_seed.filter(|_| has_cluster_seed).unwrap_or(own_seed),
+            databases: 16,
+            packing: packing_of(own_seed),
+            memory_bytes_max: None,
+            log: self.scenario.logging != Logging::Off,
+            limits: self.scenario.limits,
+        };
+        let mut cores = self.nodes[node].disk.load(options, &seat_ids, rewrite);
         for core in &mut cores {
             core.upkeep().set_lease_rules(self.lease_rules);
         }
@@ -227,7 +240,6 @@ impl World {
             map: 0,
             checkpoint: None,
         };
-        let known = self.group.state(version);
         let was_member = known.members.contains_key(&id) || known.removed.contains(&id);
         // Planted: the process passes itself off as the one that died.
         let number = match self.group.latest().members.get(&id) {
@@ -492,6 +504,7 @@ impl World {
     /// Expiry and deadlines.
     pub fn tick(&mut self, at: At) {
         let now = self.clock(at.node);
+        let is_disk_full = self.disk_fault(at.node) == Some(controller::Fault::DiskFull);
         let Some(process) = self.process(at.node, at.life) else { return };
         let whole = process.begun
             && process.seats.iter_mut().all(|seat| seat.core.upkeep().survey(now).copies_not_whole == 0);
@@ -500,6 +513,7 @@ impl World {
         seat.core.expire(now, 100);
         while seat.core.expire_sessions(now) {}
         while seat.core.shorten_histories(now) {}
+        seat.core.upkeep().report_log_space(is_disk_full);
         seat.core.upkeep().tick_replication(now);
         seat.core.upkeep().tick_flushes(now);
         seat.core.upkeep().tick_feed(now);
@@ -622,6 +636,17 @@ impl World {
         }
     }
 
+    /// Decides what the next process will report to a seal while its copies are not whole, as `startup::activate` does.
+    fn note_gap(&mut self, node: usize, ended: &Process, power_loss: bool) {
+        let disk = &mut self.nodes[node].disk;
+        if !ended.begun || disk.gap == Gap::Damage {
+            return;
+        }
+        let has_lost_log = ended.seats.iter().any(|seat| seat.core.turn.has_lost_log());
+        let was_synced = self.scenario.logging == Logging::Always && disk.is_whole && !has_lost_log;
+        disk.gap = if power_loss && was_synced { Gap::Unlikely } else { Gap::Recent };
+    }
+
     /// kill -9, or with `power_loss` the end of the machine's power: what was not synced is lost.
     pub fn kill(&mut self, node: usize, power_loss: bool) {
         let Some(process) = self.nodes[node].process.take() else { return };
@@ -631,6 +656,7 @@ impl World {
         self.nodes[node].crash_in_turn = None;
         self.nodes[node].paused_until = 0;
         self.nodes[node].disk.version = process.view;
+        self.note_gap(node, &process, power_loss);
         for (seat, lost) in
             process.seats.iter().map(|seat| power_loss || seat.core.turn.has_lost_log()).enumerate()
         {

@@ -4,7 +4,6 @@
 //! broken link. Afterwards all copies must be equal, also when they are read back from their logs.
 //! `CAROUSEL_SIM_REWIND_SEEDS` sets the number of seeds.
 
-use carousel_cluster::config::{ConfigCommand, PEER_VERSION};
 use carousel_cluster::planted::Bug;
 use carousel_protocol::resp::{Reply, Version, parse_reply};
 use carousel_protocol::{Database, SlotId};
@@ -83,8 +82,6 @@ impl Episodes {
         scenario.hot_slots = vec![slot];
         scenario.slots = vec![slot];
         world.begin_cluster();
-        let proposal = world.new_id();
-        world.apply(proposal, &ConfigCommand::RaisePeerVersion(PEER_VERSION));
         // At W = 1, a primary serves only with a lease.
         world.run_for(1_000 * MS);
         let mut this = Self { world, slot, sessions: Vec::new(), last_number: 0, tally: Tally::default() };

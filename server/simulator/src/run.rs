@@ -2,8 +2,7 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use carousel_cluster::config::LEASE_MS_DEFAULT;
-use carousel_cluster::config::{ConfigCommand, PEER_VERSION};
+use carousel_cluster::config::{ConfigCommand, LEASE_MS_DEFAULT};
 use carousel_cluster::planted::Bug;
 use carousel_store::Type;
 
@@ -60,7 +59,7 @@ pub fn run_with_requests(seed: u64, steps: u64) -> Result<Outcome, Violation> {
 }
 
 /// As [`run`], with writes of JSON and probabilistic values. Returns how many copies of such values exist in the end,
-/// how many documents the indexes have, and how often a copy has caught up from a log, which needs the latest peer protocol too.
+/// how many documents the indexes have, and how often a copy has caught up from a log.
 pub fn run_with_extensions(seed: u64, steps: u64) -> Result<[u64; 3], Violation> {
     catch_violation(None, || {
         let mut world = World::new(seed, Plant::Nothing, false);
@@ -97,10 +96,6 @@ pub fn catch_violation<T>(bug: Option<Bug>, simulate: impl FnOnce() -> T) -> Res
 /// Runs a world with faults for that many steps, then without until everything is at rest.
 pub fn run_world(world: &mut World, steps: u64) -> Outcome {
     world.begin_cluster();
-    if world.uses_extensions || world.lease_rules.is_on {
-        let proposal = world.new_id();
-        world.apply(proposal, &ConfigCommand::RaisePeerVersion(PEER_VERSION));
-    }
     world.after(100 * MS, Event::Fault);
     let mut taken = 0;
     let mut indexing = world.uses_extensions.then(Indexing::new);

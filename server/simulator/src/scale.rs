@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use carousel_cluster::config::{ClusterState, ConfigCommand, MemberChange, MemberSpec, apply};
+use carousel_cluster::config::{ClusterState, ConfigCommand, MemberChange, MemberSpec, PEER_VERSION, apply};
 use carousel_cluster::controller::{
     Action, Controller, Event, Leadership, LocalNode, Purpose, ReadyChange, SealReply, SlotReport, Ticket,
 };
@@ -85,10 +85,16 @@ impl Cluster {
         let slots = initial_placement(&members.iter().map(placed).collect::<Vec<_>>(), 3);
         let mut state = ClusterState::default();
         let cluster_id = NodeId([9; 20]);
-        apply(
-            &mut state,
-            &ConfigCommand::Create { cluster_id, members, slots, replicas: 3, write_quorum: 2 },
-        );
+        let create = ConfigCommand::CreateVersioned {
+            cluster_id,
+            members,
+            slots,
+            replicas: 3,
+            write_quorum: 2,
+            hash_seed: 1,
+            peer_version: PEER_VERSION,
+        };
+        apply(&mut state, &create);
         for n in 0..size {
             let node = spec(n).id;
             let incarnation = Incarnation(1);

@@ -20,7 +20,7 @@ mod worker;
 
 use std::collections::BTreeMap;
 
-use carousel_cluster::config::{ConfigCommand, PEER_VERSION};
+use carousel_cluster::config::ConfigCommand;
 use carousel_cluster::planted::Bug;
 use carousel_protocol::SlotId;
 use carousel_protocol::resp::Reply;
@@ -121,8 +121,6 @@ fn run(seed: u64, bug: Option<Bug>, print: bool) -> Result<(u64, Tally), Violati
         let mut world = World::new(seed, Plant::Nothing, print);
         world.shape_for_coordination(bug);
         world.begin_cluster();
-        let proposal = world.new_id();
-        world.apply(proposal, &ConfigCommand::RaisePeerVersion(PEER_VERSION));
         world.run_for(100 * MS);
         for slot in world.scenario.hot_slots.clone() {
             world.add_site(slot);

@@ -24,7 +24,7 @@ mod transport;
 
 use std::collections::BTreeMap;
 
-use carousel_cluster::config::{ConfigCommand, PEER_VERSION};
+use carousel_cluster::config::ConfigCommand;
 use carousel_cluster::planted::Bug;
 use carousel_commands::transaction_items;
 use carousel_protocol::resp::{Reply, parse_reply};
@@ -206,8 +206,6 @@ impl World {
 
     fn begin_bank_cluster(&mut self) {
         self.begin_cluster();
-        let proposal = self.new_id();
-        self.apply(proposal, &ConfigCommand::RaisePeerVersion(PEER_VERSION));
         self.come_to_rest();
     }
 

@@ -269,6 +269,9 @@ fn is_found(plant: Plant) {
     let failed = run_seeds(1, SEEDS_PLANTED, STEPS, plant, 1);
     let (seed, violation) = failed.first().unwrap_or_else(|| panic!("{plant:?} is not found"));
     eprintln!("{plant:?} found: {}", report(*seed, violation).lines().next().unwrap());
+    if let Err(violation) = run::run_without_bug(*seed, STEPS, plant) {
+        panic!("seed {seed} fails without {plant:?} too: {violation:?}");
+    }
 }
 
 planted! {

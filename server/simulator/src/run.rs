@@ -49,6 +49,15 @@ pub fn run(seed: u64, steps: u64, plant: Plant, print: bool) -> Result<Outcome, 
     catch_violation(core, || run_world(&mut World::new(seed, plant, print), steps))
 }
 
+/// As [`run`], in the scenario that a planted bug gets, but without that bug.
+pub fn run_without_bug(seed: u64, steps: u64, plant: Plant) -> Result<Outcome, Violation> {
+    catch_violation(None, || {
+        let mut world = World::new(seed, plant, false);
+        world.plant = Plant::Nothing;
+        run_world(&mut world, steps)
+    })
+}
+
 /// As [`run`], with hand-overs that are asked of primaries in the place of operators' plans.
 pub fn run_with_requests(seed: u64, steps: u64) -> Result<Outcome, Violation> {
     catch_violation(None, || {

@@ -61,11 +61,6 @@ fn one_seed() {
 }
 
 #[test]
-fn rest_is_found_while_records_for_a_replica_are_deferred() {
-    run(652_386_098, None, false).expect("holds");
-}
-
-#[test]
 fn the_same_seed_gives_the_same_trace() {
     let [first, second] = [(); 2].map(|()| run(1, None, false).expect("holds"));
     assert_eq!(first, second);

@@ -282,3 +282,37 @@ impl History {
         self.slots.iter().filter_map(|(slot, entries)| Some((*slot, place(entries)?))).collect()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use carousel_protocol::Database;
+
+    use super::*;
+
+    const SLOTS: [SlotId; 2] = [SlotId::new(0).unwrap(), SlotId::new(1).unwrap()];
+
+    fn states(values: [&str; 2]) -> BTreeMap<SlotId, SlotState> {
+        let state = |value: &str| SlotState::from([((Database::MAIN, b"key".to_vec()), value.to_string())]);
+        SLOTS.into_iter().zip(values.map(state)).collect()
+    }
+
+    /// What `begin` starts has both slots, and changes the first. A power loss discards it, but not a later write to the second.
+    fn check_after_discarding(begin: fn(&mut History) -> Known) -> Result<(), String> {
+        let mut history = History::new(false, 1, states(["old", "old"]));
+        let discarded = begin(&mut history);
+        history.note(states(["new", "old"]), Some(discarded));
+        history.wrote(discarded, 0);
+        history.commit(discarded, 0, &SLOTS);
+        history.note(states(["new", "later"]), None);
+        history.appended(0);
+        history.ended(true);
+        history.check(&states(["old", "later"]))
+    }
+
+    #[test]
+    fn a_discarded_command_need_not_take_unchanged_slots_with_it() {
+        assert_eq!(check_after_discarding(History::begin_command), Ok(()));
+        let error = check_after_discarding(History::begin).unwrap_err();
+        assert!(error.contains("is there in part"), "{error}");
+    }
+}

@@ -79,12 +79,6 @@ fn no_fault_of_the_disk_loses_what_was_promised() {
     assert!(failed.is_empty(), "{} of {count} seeds failed\n{}", failed.len(), failed.join("\n"));
 }
 
-/// A power loss discards a `SWAPDB`. A later write survives in a slot that was empty at the swap.
-#[test]
-fn a_discarded_command_need_not_take_unchanged_slots_with_it() {
-    assert_eq!(run(907_024_785, Plant::Nothing, false).err(), None);
-}
-
 #[test]
 fn one_seed() {
     let Some(seed) = setting("CAROUSEL_NODE_SEED") else { return };
@@ -139,12 +133,12 @@ fn is_found(first: u64, planted: Plant) {
 }
 
 planted! {
-    a_log_cut_before_its_checkpoint_counts_is_found: 408, Plant::Order(Order::CutFirst);
+    a_log_cut_before_its_checkpoint_counts_is_found: 807, Plant::Order(Order::CutFirst);
     a_checkpoint_whose_name_is_not_synced_is_found: 1, Plant::Core(Bug::CheckpointNameUnsynced);
     a_checkpoint_that_counts_before_the_log_is_synced_is_found: 1, Plant::Order(Order::LogUnsynced);
     a_checkpoint_that_misses_what_writers_do_meanwhile_is_found: 1, Plant::Core(Bug::CheckpointMissesTail);
-    checkpoints_that_say_nothing_of_their_transactions_are_found: 85, Plant::Order(Order::NotSettled);
-    transactions_that_count_before_every_log_is_synced_are_found: 515, Plant::Order(Order::SettleUnsynced);
+    checkpoints_that_say_nothing_of_their_transactions_are_found: 89, Plant::Order(Order::NotSettled);
+    transactions_that_count_before_every_log_is_synced_are_found: 524, Plant::Order(Order::SettleUnsynced);
     transactions_that_count_as_soon_as_they_end_are_found: 1, Plant::Order(Order::SettleAtUnlock);
     a_reply_before_the_other_shards_log_is_written_is_found: 1, Plant::Core(Bug::ReplyBeforeOtherLog);
     slots_that_are_given_back_early_are_found: 1, Plant::Order(Order::UnlockEarly);

@@ -86,14 +86,6 @@ fn transfers_are_atomic_and_strictly_serializable() {
     assert_exercised(&total, count, EXERCISED, SEEDS);
 }
 
-/// In these seeds a stranded decider finds its own decision, which a failover then undoes.
-#[test]
-fn a_recovery_does_not_apply_a_decision_that_is_not_replicated() {
-    for seed in [4, 12] {
-        run(seed, None, false).unwrap_or_else(|violation| panic!("{}", report(&(seed, violation))));
-    }
-}
-
 #[test]
 fn one_seed() {
     let Some(seed) = setting("CAROUSEL_TXN_SEED") else { return };

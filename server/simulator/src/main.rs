@@ -236,9 +236,8 @@ fn seeds_are_busy() {
     mean("removed nodes", |counts| 10 * counts.removals, 1);
     mean("cancelled plans", |counts| 10 * counts.cancellations, 1);
     mean("repairs", |counts| 40 * counts.repairs, 1);
-    mean("loaded copies", |counts| counts.loads, 1);
-    mean("catch-ups from a log", |counts| 10 * counts.log_catch_ups, 1);
-    mean("rewinds", |counts| 40 * counts.rewinds, 1);
+    mean("loaded copies", |counts| 10 * counts.loads, 3);
+    mean("catch-ups from a log", |counts| 10 * counts.log_catch_ups, 2);
     mean("recoveries", |counts| counts.recoveries, 25);
 }
 

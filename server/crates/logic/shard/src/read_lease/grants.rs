@@ -82,6 +82,10 @@ impl Grants {
 
     /// The last record of a slot that all its holders have.
     pub(crate) fn acked_by_holders(&self, slot: SlotId, lead: &Lead) -> Seq {
+        debug_assert!(
+            !(self.covers(slot) && proposes_another_set(lead)) || is_planted(Bug::HandOverKeepsReadLease),
+            "no read lease covers a slot while a change of its set is proposed"
+        );
         let covering = self.open.iter().filter(|grant| grant.slots.contains(slot));
         let least = covering.map(|grant| acked_by(lead, grant.peer)).min();
         least.filter(|_| !is_planted(Bug::CommitSkipsHolder)).unwrap_or(Seq(u64::MAX))
@@ -110,6 +114,7 @@ impl Grants {
             return None;
         }
         let until_ns = now.mono_ns + with_drift_ns(duration_ns);
+        assert!(until_ns - now.mono_ns <= own_lease_ns, "a read lease ends within its primary's own lease");
         let is_same = |grant: &&mut Grant| {
             grant.peer == peer && grant.is_returnable && !grant.is_recalled && grant.slots == covered
         };
@@ -147,6 +152,10 @@ impl Grants {
     fn recall(&mut self, links: &mut [Peer], is_wanted: impl Fn(&Grant) -> bool) {
         for grant in &mut self.open {
             if grant.is_returnable && !grant.is_recalled && is_wanted(grant) {
+                assert!(
+                    links[grant.peer].up,
+                    "a read lease is recalled only on the link that it was granted on"
+                );
                 grant.is_recalled = true;
                 ToReplica::ReadLease(LeaseToReplica::Recall).encode(&mut links[grant.peer].out);
             }
@@ -245,6 +254,11 @@ fn may_cover(slots: &Slots, slot: SlotId, peer: PeerIndex) -> bool {
             && lead.in_step().any(|follower| follower.peer == peer && !follower.is_loading)
     };
     slots.leads(slot) && slots.slot(slot).lead().is_some_and(is_eligible)
+}
+
+/// A deposed primary proposes the set that it has.
+fn proposes_another_set(lead: &Lead) -> bool {
+    matches!(&lead.change, Change::Proposed { target } if *target != lead.set)
 }
 
 fn is_in_sync(lead: &Lead, peer: PeerIndex) -> bool {

@@ -58,6 +58,7 @@ impl HeldLease {
     #[inline]
     pub(crate) fn clock_for(&self, now: Now, slot: SlotId, attach: u64) -> Option<PrimaryClock> {
         let terms = self.valid_terms(now)?;
+        debug_assert!(terms.asked_ns > self.returned_ns, "a return voids the grants of all earlier requests");
         let passed_ns = now.mono_ns.saturating_sub(terms.asked_ns);
         // The primary's reading was rounded down.
         let after = |span_ns: u64| terms.unix_ms.saturating_add(span_ns / 1_000_000 + 1);

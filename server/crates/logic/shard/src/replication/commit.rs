@@ -114,6 +114,7 @@ impl Slots {
         if commit <= slot.commit {
             return None;
         }
+        debug_assert!(commit <= slot.last_seq, "a primary commits only records that it has");
         slot.commit = commit;
         turn.commits.push(index);
         turn.news = true;
@@ -129,6 +130,10 @@ impl Slots {
     /// goes for a slot whose writers must wait for a transfer.
     pub(crate) fn refresh_serve(&mut self, config: &ShardConfig, turn: &mut Turn, index: usize) {
         let Some(lead) = self[index].lead() else { return };
+        assert!(
+            self[index].commit >= lead.barrier || !self.leads(self.slot_at(index)),
+            "a primary serves only after its barrier is committed"
+        );
         let enough = lead.copies_in_step() >= config.write_quorum_of(lead.set.len()) && !lead.is_throttled();
         let serve = match (self.serve[index], enough) {
             (Serve::Leading, false) => Serve::LeadingReadOnly,

@@ -90,6 +90,10 @@ impl Primary {
         {
             return false;
         }
+        debug_assert!(
+            state.commit >= lead.barrier,
+            "a primary sends no commit position before its barrier is committed"
+        );
         let commit = ToReplica::Commit { slot, epoch: lead.epoch, seq: state.commit };
         commit.encode(&mut self.peers[peer].out);
         ToReplica::ProbeReply { slot, probe, unix_ms }.encode(&mut self.peers[peer].out);

@@ -1,6 +1,7 @@
 //! The primary's side of a slot: offers, followers, records and acks.
 
 use bytes::Bytes;
+use carousel_cluster::planted::{Bug, is_planted};
 use carousel_commands::Now;
 use carousel_protocol::{Incarnation, NodeId, Position, Seq, ShardId, SlotId};
 use carousel_wal::record::{RecordHeader, RecordKind};
@@ -38,6 +39,7 @@ impl Primary {
         let index = cx.slots.index(slot);
         let me = cx.config.options.me;
         let Some(lead) = cx.slots[index].lead() else { return };
+        assert_eq!(lead.set[0], me, "a primary is the first of its set");
         let set = lead.set.clone();
         let mut nodes: Vec<NodeId> = set.clone();
         if let Change::Filling { target } | Change::Closing { target } | Change::Proposed { target } =
@@ -169,7 +171,7 @@ impl Primary {
         let Some(position) = copy.filter(|position| replication.history.contains(*position, last_seq)) else {
             return Some(Attached::WithoutPrefix);
         };
-        if !self.send_tail(from, replication.tail, position.seq) && position.seq != last_seq {
+        if !self.send_tail(from, replication.tail, position.seq, last_seq) && position.seq != last_seq {
             if position.seq < lead.effect_seq {
                 return Some(Attached::Behind(position.seq));
             }
@@ -188,9 +190,13 @@ impl Primary {
         Some(self.tails.after(tail, seq)?.iter().map(|kept| kept.record.clone()).collect())
     }
 
-    /// Sends the records after `seq`. Returns false if the tail lacks the first of them.
-    pub(crate) fn send_tail(&mut self, to: FollowerId, tail: Tail, seq: Seq) -> bool {
+    /// Sends the records after `seq`, up to the slot's `last_seq`. Returns false if the tail lacks the first of them.
+    pub(crate) fn send_tail(&mut self, to: FollowerId, tail: Tail, seq: Seq, last_seq: Seq) -> bool {
         let Some(missed) = self.tails.after(tail, seq) else { return false };
+        debug_assert!(
+            missed.iter().map(|kept| kept.seq.0).eq(seq.0 + 1..=last_seq.0),
+            "a tail has no gap, and ends with its slot's last record"
+        );
         missed.iter().for_each(|kept| self.peers[to.peer].send_record(to, kept.seq, &kept.record));
         true
     }
@@ -208,6 +214,10 @@ impl Primary {
         let mut deferrable = 0;
         let mut is_filling = false;
         if kind == RecordKind::Effects {
+            debug_assert!(
+                !is_closing_hand_over(lead) || is_planted(Bug::SkippedFreeze),
+                "a slot takes no write from its freeze until the outcome of its hand-over"
+            );
             (lead.effect_seq, deferrable) = (seq, self.deferrable_followers(config, lead));
         }
         self.batching.count_record();
@@ -217,6 +227,7 @@ impl Primary {
                 continue;
             }
             let link = &mut self.peers[peer];
+            debug_assert!(link.up, "a follower is in sync only while its link is up");
             let before = link.out.len();
             link.send_record(FollowerId { slot, peer, attach }, seq, record);
             self.records_sent += 1;
@@ -247,6 +258,10 @@ impl Primary {
             let link = &mut self.peers[peer];
             let sent = link.in_flight.pop_front()?;
             link.transfer_bytes -= sent.transfer_bytes;
+            debug_assert!(
+                link.transfer_bytes == 0 || !link.in_flight.is_empty(),
+                "only frames that await an ack take up the window of bulk data"
+            );
             turn.more |= sent.transfer_bytes > 0 && (link.log_pass.is_some() || !link.transfers.is_empty());
             let Some(seq) = sent.seq else { continue };
             // Of a run of records on one slot, only the last needs a look at the quorum.
@@ -297,4 +312,9 @@ impl Primary {
         }
         turn.commits = commits;
     }
+}
+
+/// Whether the slot is on its way to another primary, and its newcomers are filled.
+fn is_closing_hand_over(lead: &Lead) -> bool {
+    matches!(&lead.change, Change::Closing { target } | Change::Proposed { target } if target[0] != lead.set[0])
 }

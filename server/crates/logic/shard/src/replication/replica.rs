@@ -90,7 +90,12 @@ impl Replica {
         syncs: bool,
     ) {
         let Some(index) = cx.slots.attached_index(link, slot) else { return };
-        let attach = cx.slots[index].replication_mut().link.expect("attached").attach;
+        let copy = cx.slots[index].replication_mut();
+        let Attachment { attach, epoch, .. } = copy.link.expect("attached");
+        assert!(
+            epoch >= copy.promised || is_planted(Bug::NoEpochCheck),
+            "a sealed copy confirms no primary of an earlier epoch"
+        );
 
         cx.turn.needs_sync |= syncs;
         let synced = if syncs { cx.slots[index].last_seq } else { Seq(0) };
@@ -201,7 +206,9 @@ impl Replica {
             return;
         };
         let last_seq = slots[index].last_seq;
+        let applied = slots[index].commit;
         let replication = slots[index].replication_mut();
+        debug_assert!(replication.lead.is_none(), "a primary follows no other");
         let epoch = replication.history.last_epoch();
         let begins = header.kind == RecordKind::Barrier && header.epoch > epoch;
         let attached = replication.link.as_mut().expect("attached");
@@ -217,6 +224,11 @@ impl Replica {
             replication.link = None;
             return;
         }
+        // A copy that is loading reads its records back from the log.
+        debug_assert!(
+            replication.is_loading || applied.0 + replication.pending.len() as u64 == last_seq.0,
+            "each record that a replica has logged is either applied or pending"
+        );
         if begins {
             replication.history.begin(header.epoch, header.seq);
         }

@@ -63,6 +63,7 @@ pub(crate) fn replica_read_quorum(
     if replication.role != Role::Replica || !replication.is_committed {
         return None;
     }
+    debug_assert!(replication.complete && !replication.is_loading, "only a complete copy in memory is read");
     let by_default = || Some(state.read_quorum_of(state.slots.run_of(slot)?.replicas.len()));
     let copies = consistency.read_quorum.map(usize::from).or_else(by_default)?;
     (copies == 1 || replication.link.is_some()).then_some(copies)

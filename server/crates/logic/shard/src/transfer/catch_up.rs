@@ -38,7 +38,9 @@ pub(crate) fn queue_catch_up(
     if is_big(cx.config, cx.tables, bytes_left) {
         bytes_left += cx.config.options.limits.write_credit_bytes;
     }
-    let missed_bytes_min = (cx.slots.slot(to.slot).last_seq.0 - seq.0) as usize * record_bytes(0);
+    let last_seq = cx.slots.slot(to.slot).last_seq;
+    assert!(seq <= last_seq, "a copy catches up only from a record that its primary has");
+    let missed_bytes_min = (last_seq.0 - seq.0) as usize * record_bytes(0);
     let is_possible = missed_bytes_min < bytes_left;
     match cx.slots.follower_mut(to).filter(|follower| follower.member && is_possible) {
         Some(follower) => {
@@ -193,9 +195,11 @@ fn send_records(
         link.sent += missed.len() as u64;
         let apply = link.in_flight.len();
         link.send(to, &ToReplica::Apply { slot: to.slot }, None, bytes);
-        if primary.send_tail(to, copy.tail, sent) || sent == last_seq {
+        if primary.send_tail(to, copy.tail, sent, last_seq) || sent == last_seq {
             primary.peers[to.peer].in_flight[apply].seq = Some(sent);
-            cx.slots.follower_mut(to)?.state = FollowerState::InStep;
+            let follower = cx.slots.follower_mut(to)?;
+            assert_eq!(follower.acked, Seq(0), "a copy counts towards no quorum while it catches up");
+            follower.state = FollowerState::InStep;
             return Some(Progress::InStep);
         }
     }

@@ -16,7 +16,7 @@ use carousel_protocol::{Incarnation, NodeId, SlotId};
 use crate::context::Context;
 use crate::replication::commit::quorum_seq;
 use crate::replication::{Primary, ToReplica, quorum};
-use crate::slot::{Change, Follower, FollowerState, Lead, Serve};
+use crate::slot::{Change, Follower, FollowerState, Lead, Replication, Serve};
 use crate::turn::Turn;
 use crate::{Membership, ReadyChange, ShardConfig, Slots};
 
@@ -80,6 +80,7 @@ impl SetChanges {
     pub(crate) fn queue(&mut self, cx: &mut Context<'_>, slot: SlotId, target: Vec<NodeId>) {
         let index = cx.slots.index(slot);
         let lead = cx.slots[index].lead_mut().expect("leads");
+        assert_eq!(lead.change, Change::None, "a slot has one change of its set at a time");
         lead.change = Change::Queued { target };
         self.enqueue(slot, lead);
         cx.turn.more = true;
@@ -282,6 +283,10 @@ impl SetChanges {
                 let lead = cx.slots[index].lead().expect("leads");
                 // What the old set alone committed must be safe with the new one too.
                 if successor_has_all && quorum_seq(cx.config, lead, &ready.replicas) >= commit {
+                    assert!(
+                        ready.replicas[0] == me || !cx.slots.leads(slot) || is_planted(Bug::SkippedFreeze),
+                        "a primary stops serving before it proposes its successor"
+                    );
                     let lead = cx.slots[index].lead_mut().expect("leads");
                     lead.change = Change::Proposed { target: ready.replicas.clone() };
 
@@ -315,7 +320,15 @@ impl SetChanges {
 
     /// The change is over, one way or the other.
     pub(crate) fn end(&mut self, cx: &mut Context<'_>, index: usize) {
-        let Some(lead) = cx.slots[index].lead_mut() else { return };
+        let Some(Replication { lead: Some(lead), map, .. }) = cx.slots[index].replication.as_deref_mut()
+        else {
+            return;
+        };
+        let has_new_map = *map != (lead.epoch, false);
+        assert!(
+            has_new_map || !matches!(lead.change, Change::Proposed { .. }),
+            "a proposed change ends only with an entry of the config group"
+        );
         let active = !matches!(lead.change, Change::None | Change::Queued { .. });
         lead.change = Change::None;
         if active {

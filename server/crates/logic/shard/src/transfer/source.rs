@@ -2,7 +2,7 @@
 
 use carousel_cluster::config::ClusterState;
 use carousel_cluster::planted::{Bug, is_planted};
-use carousel_protocol::{Position, SlotId};
+use carousel_protocol::{Position, Seq, SlotId};
 
 use super::request::count_requested_transfer;
 use super::{Counters, Transfers, Walk};
@@ -79,6 +79,7 @@ impl Transfers {
         let is_done = walk.is_done();
         self.add_credit(index, &mut follower.credit, chunk.cost.div_ceil(2) as i64);
         if is_done {
+            assert_eq!(follower.acked, Seq(0), "a copy counts towards no quorum while it is being filled");
             follower.state = FollowerState::InStep;
         }
         let bytes = chunk.parts.iter().map(Vec::len).sum::<usize>() as u64;
@@ -133,6 +134,10 @@ impl Transfers {
 pub(super) fn begin_walk(cx: &mut Context<'_>, to: FollowerId, walk: Box<Walk>) {
     let credit_bytes = cx.tables.full_bytes_of(to.slot) + cx.config.options.limits.write_credit_bytes;
     let follower = cx.slots.follower_mut(to).expect("the caller has found it");
+    assert!(
+        matches!(follower.state, FollowerState::WaitsForTransfer | FollowerState::CatchingUp(_)),
+        "a walk begins only for a follower that waits for a transfer or a rewind"
+    );
     follower.state = FollowerState::Filling(walk);
     follower.credit = WriteCredit::new(credit_bytes);
 }
@@ -144,7 +149,12 @@ pub(crate) fn queue_transfer(
     FollowerId { slot, peer, attach }: FollowerId,
 ) {
     let index = cx.slots.index(slot);
-    let member = cx.slots[index].replication_mut().follower_mut(peer).is_some_and(|f| f.member);
+    let follower = cx.slots[index].replication_mut().follower_mut(peer).expect("the caller has found it");
+    assert!(
+        follower.attach == attach && follower.state == FollowerState::WaitsForTransfer,
+        "a transfer is queued only for the attachment that waits for one"
+    );
+    let member = follower.member;
     if !member {
         count_requested_transfer(cx, index);
     }

@@ -19,6 +19,7 @@ pub(crate) fn transfer_began(
     surplus: Option<KeySet>,
 ) {
     let index = cx.slots.index(slot);
+    assert!(cx.slots[index].lead().is_none(), "no transfer replaces a primary's copy");
     let logged_from = cx.turn.log_end(cx.config);
     let is_on_disk = surplus.is_some() || is_big(cx.config, cx.tables, cx.tables.full_bytes_of(slot));
     let kind = if surplus.is_some() { RecordKind::RewindBegin } else { RecordKind::InstallBegin };

@@ -7,6 +7,7 @@ mod backup;
 mod fixture;
 mod manifest;
 mod nodes;
+mod outdated;
 mod probe;
 mod releases;
 mod rewind;

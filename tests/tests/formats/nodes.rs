@@ -15,8 +15,9 @@ use crate::formats::manifest::{Contents, Entry, Kind};
 const DATABASES: u16 = 16;
 
 pub struct Node {
-    server: Server,
-    address: SocketAddr,
+    pub server: Server,
+    pub address: SocketAddr,
+    pub peer_address: SocketAddr,
     /// Only a proxy port reaches the unsharded databases of a sharded cluster.
     proxy: Option<SocketAddr>,
     /// By database.
@@ -28,7 +29,8 @@ impl Node {
         let with_host = |port: &String| format!("{}:{port}", settings["bind"]).parse().expect("an address");
         let address = with_host(&settings["port"]);
         let proxy = settings.get("proxy-port").map(with_host);
-        Self { server, address, proxy, connections: BTreeMap::new() }
+        let peer_address = with_host(&settings["peer-port"]);
+        Self { server, address, peer_address, proxy, connections: BTreeMap::new() }
     }
 
     /// Starts the process, unless it runs.

@@ -21,12 +21,14 @@ FORMS = {
     "no-break spaces": lambda text: text.replace(" ", "\u00a0").encode(),
 }
 
+
 def node_with(directory, *first, last=()):
     """The harness' port, address and directory override those of `first`."""
     node = harness.carousel(directory)
     node.argv = [node.argv[0], *map(str, first), *node.argv[1:], *map(str, last)]
     node.answers = lambda: answers(node)
     return node
+
 
 def answers(node):
     if node.child.poll() is not None:
@@ -35,6 +37,7 @@ def answers(node):
         raw.call("AUTH", "pw")
         return raw.call("PING") == b"+PONG\r\n"
 
+
 @contextmanager
 def running(node):
     with node:
@@ -42,12 +45,15 @@ def running(node):
         with Raw(node.port) as raw:
             yield raw
 
+
 def setting(raw, name):
     return raw.call("CONFIG", "GET", name).split(b"\r\n")[4].decode()
+
 
 def cli(node, commands, *flags):
     argv = harness.admin_argv(node, *flags, "cli")
     return subprocess.run(argv, input=commands, capture_output=True, timeout=60)
+
 
 @pytest.mark.parametrize(
     "program", ["redis-server", harness.REDIS_8, harness.VALKEY], ids=["redis 7", "redis 8", "valkey 9"]
@@ -67,6 +73,7 @@ def test_every_setting_of_a_real_server_and_its_rewritten_file_start_a_node(prog
         assert raw.call("CONFIG", "REWRITE") == OK
     with running(node_with(tmp_path, everything)) as raw:
         assert setting(raw, "hz") == "200"
+
 
 def test_a_chart_starts_a_node_that_says_what_it_ignores(tmp_path):
     common, primary = tmp_path / "common.conf", tmp_path / "primary.conf"
@@ -92,6 +99,7 @@ def test_a_chart_starts_a_node_that_says_what_it_ignores(tmp_path):
     ):
         assert said in log
 
+
 @pytest.mark.parametrize(
     ("content", "cause"),
     [
@@ -112,6 +120,7 @@ def test_a_file_that_cannot_be_used_stops_the_start_with_the_cause(content, caus
     (tmp_path / "bad.conf").write_bytes(content)
     code, said = node_with(tmp_path, tmp_path / "bad.conf").refuses_to_start()
     assert code == 78 and cause in said and "hunter2" not in said.replace("\0", "")
+
 
 @pytest.mark.parametrize("form", FORMS)
 def test_settings_users_and_certificates_are_read_and_rewritten_in_any_form(form, tmp_path):
@@ -143,6 +152,7 @@ def test_settings_users_and_certificates_are_read_and_rewritten_in_any_form(form
         assert raw.call("SET", "app:1", "v") == OK and raw.call("FLUSHALL").startswith(b"-NOPERM")
     assert "is taken as" not in node.log_tail()
 
+
 def test_a_character_that_may_belong_to_a_secret_is_kept_with_a_warning(tmp_path):
     path, users, secret = tmp_path / "main.conf", tmp_path / "users.acl", tmp_path / "secret"
     path.write_bytes("masterauth a\u00a0b\nmasteruser \u201cu\u201d\n".encode())
@@ -161,6 +171,7 @@ def test_a_character_that_may_belong_to_a_secret_is_kept_with_a_warning(tmp_path
     ):
         assert said in log
 
+
 def test_piped_commands_are_read_in_any_form_and_values_stay_unchanged(tmp_path):
     node = node_with(tmp_path)
     with running(node) as raw:
@@ -177,6 +188,7 @@ def test_piped_commands_are_read_in_any_form_and_values_stay_unchanged(tmp_path)
         assert raw.call("CONFIG", "SET", "requirepass", "pw") == OK
         assert b"carriage return" in cli(node, b"PING\n", "--password", "pw\r").stderr
 
+
 def test_config_set_warns_about_settings_without_effect(tmp_path):
     node = node_with(tmp_path)
     with running(node) as raw:
@@ -190,6 +202,7 @@ def test_config_set_warns_about_settings_without_effect(tmp_path):
             assert raw.call("CONFIG", "SET", *change) == OK
             harness.eventually(shown, lambda shown=shown: f"{shown}: has no effect" in node.log_tail(), 10)
         assert node.log_path.read_text().count(": has no ") == 4
+
 
 def test_transparent_huge_pages_are_off_by_default(tmp_path):
     node = node_with(tmp_path)

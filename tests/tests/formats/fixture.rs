@@ -5,14 +5,15 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use carousel_tests::Server;
-use carousel_wal::record::RECORD_PRELUDE_BYTES;
-use carousel_wal::{RecordError, decode_record};
+use carousel_wal::record::{RecordError, decode_record};
 
 use crate::formats::manifest::{Contents, Manifest};
 use crate::formats::nodes::{Node, Nodes};
 
 /// Of a log segment, and of a checkpoint.
 const FILE_HEADER_BYTES: usize = 64;
+/// A record's length and checksum.
+const RECORD_PRELUDE_BYTES: usize = 8;
 
 pub struct Fixture {
     /// Not started yet.

@@ -190,10 +190,10 @@ impl World {
         }
     }
 
-    /// A loss may be announced only at W = 1, or where at least W copies are damaged.
-    pub fn check_loss(&self, before: &ClusterState, slot: SlotId) {
-        let set = &before.slots.run_of(slot).expect("every slot is placed").replicas;
-        let quorum = effective(before.recovery_quorum(slot), set.len());
+    /// A loss may be announced only at W = 1, or where at least W copies are damaged. `known` is the state of its proposer.
+    pub fn check_loss(&self, known: &ClusterState, slot: SlotId) {
+        let set = &known.slots.run_of(slot).expect("every slot is placed").replicas;
+        let quorum = effective(known.recovery_quorum(slot), set.len());
         let is_damaged =
             |id: &&NodeId| self.node_of(**id).is_some_and(|node| self.nodes[node].was_damaged(self.now));
         let damaged = set.iter().filter(is_damaged).count();

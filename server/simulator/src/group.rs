@@ -8,7 +8,7 @@ use carousel_cluster::config::{
     ClusterState, ConfigCommand, ConfigReply, MemberSpec, PEER_VERSION, SlotRange, apply,
 };
 use carousel_cluster::controller::{self, Purpose, incarnation_of};
-use carousel_protocol::{NodeId, SlotId, SlotRun};
+use carousel_protocol::{Epoch, NodeId, SlotId, SlotRun};
 
 use super::events::{At, Event, Life};
 use super::faults::MoveStep;
@@ -31,11 +31,13 @@ struct Proposal {
 pub struct Group {
     states: Vec<Arc<ClusterState>>,
     proposals: BTreeMap<u64, Proposal>,
+    /// By the epoch of a recovery, the version of the state that its coordinator had when it proposed the entry.
+    recovery_views: BTreeMap<Epoch, u64>,
 }
 
 impl Default for Group {
     fn default() -> Self {
-        Self { states: vec![Arc::default()], proposals: BTreeMap::new() }
+        Self { states: vec![Arc::default()], proposals: BTreeMap::new(), recovery_views: BTreeMap::new() }
     }
 }
 
@@ -127,6 +129,10 @@ impl World {
         if let ConfigCommand::ChangeSlots { changes, .. } = &command {
             changes.iter().for_each(|change| self.move_reached(change.first, MoveStep::Proposed));
         }
+        if let ConfigCommand::Recover { epoch, .. } = &command {
+            let view = self.process(node, life).expect("a proposer is alive").view;
+            self.group.recovery_views.insert(*epoch, view);
+        }
         let reaches = self.follows_group(node);
         let lost = !reaches || !calm && self.rng.one_in(self.scenario.proposals_lost);
         if !lost {
@@ -167,7 +173,12 @@ impl World {
             .into_iter()
             .filter(|slot| before.losses.get(*slot) != after.losses.get(*slot))
             .collect();
-        lossy.iter().for_each(|slot| self.check_loss(&before, *slot));
+        // A recovery cannot know of a W that is confirmed while its entry is on its way.
+        let known = match command {
+            ConfigCommand::Recover { epoch, .. } => self.group.state(self.group.recovery_views[epoch]),
+            _ => before.clone(),
+        };
+        lossy.iter().for_each(|slot| self.check_loss(&known, *slot));
         self.lose(&lossy);
         self.count_changes(&before, &after, command);
         self.check_map();

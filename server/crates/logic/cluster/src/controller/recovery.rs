@@ -198,6 +198,10 @@ impl Recovery {
                     slots_left += 1;
                     continue;
                 };
+                // The old primary has confirmed a higher W during the seal. The next attempt counts on that, and may lose nothing.
+                if decision.is_lossy && step.state.recovery_quorum(slot) > state.recovery_quorum(slot) {
+                    continue;
+                }
                 spread.set_primary(slot, decision.replicas[0]);
                 decided.push((slot, run.epoch, decision));
             }

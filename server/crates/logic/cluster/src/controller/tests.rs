@@ -6,7 +6,7 @@ use carousel_protocol::{Epoch, Position, Seq};
 
 use super::*;
 use crate::config::testing::{cluster_of_three, node, slot, spec};
-use crate::config::{MemberStatus, PEER_VERSION, apply};
+use crate::config::{MemberStatus, PEER_VERSION, Quorums, apply};
 
 /// The controller of node 3, which leads the config group, and the other two nodes as it sees them.
 struct Rig {
@@ -73,6 +73,12 @@ impl Rig {
             self.controller.step(self.now_ms * MS, &local, event, &mut actions);
             actions.into_iter().for_each(|action| self.perform(action, &mut events));
         }
+    }
+
+    /// Commits another node's proposal.
+    fn commit(&mut self, command: &ConfigCommand) {
+        assert_eq!(apply(&mut self.state, command), ConfigReply::Done);
+        self.send(Event::State(Arc::new(self.state.clone())));
     }
 
     fn perform(&mut self, action: Action, events: &mut VecDeque<Event>) {
@@ -239,6 +245,28 @@ fn a_failover_at_write_quorum_one_records_a_possible_loss() {
     rig.running.remove(0);
     rig.time_until(|state| primary(state, 0) != node(1));
     assert!(rig.state.losses.contains(slot(0)) && !rig.state.losses.contains(slot(32)));
+}
+
+#[test]
+fn a_failover_accepts_no_loss_once_a_higher_write_quorum_is_confirmed_during_its_seal() {
+    for is_confirmed in [false, true] {
+        let mut rig = Rig::new(1);
+        let quorums = Quorums { write: 2, ..rig.state.quorums() };
+        let expected_version = rig.state.version;
+        rig.commit(&ConfigCommand::SetQuorums { expected_version, quorums, targets: Vec::new() });
+        rig.running.remove(0);
+        rig.seal_delay_ms = 200;
+        rig.time_until(|state| state.slots.run_of(slot(0)).unwrap().recovering);
+        rig.run(100);
+        assert!(rig.delayed_seal.is_some(), "the seal is under way");
+        if is_confirmed {
+            let change = rig.state.quorum_change.as_ref().unwrap().id;
+            let slots = SlotRange::covering(SlotId::all());
+            rig.commit(&ConfigCommand::ConfirmQuorum { change, slots });
+        }
+        rig.time_until(|state| primary(state, 0) != node(1));
+        assert_eq!(rig.state.losses.contains(slot(0)), !is_confirmed);
+    }
 }
 
 #[test]

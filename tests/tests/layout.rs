@@ -198,9 +198,10 @@ fn no_crate_depends_on_a_higher_layer() {
         let higher: Vec<_> = CRATE_LAYERS[index + 1..].iter().flat_map(|layer| crates_in(layer)).collect();
         for folder in crates_in(layer) {
             let manifest = fs::read_to_string(folder.join("Cargo.toml")).unwrap();
+            let without_tests = manifest.split("[dev-dependencies]").next().unwrap();
             for other in &higher {
                 let name = format!("carousel-{}", other.file_name().unwrap().display());
-                let mut dependencies = manifest.lines().filter_map(|line| line.split([' ', '.']).next());
+                let mut dependencies = without_tests.lines().filter_map(|line| line.split([' ', '.']).next());
                 assert!(dependencies.all(|found| found != name), "{} depends on {name}", folder.display());
             }
         }

@@ -4,6 +4,8 @@
 
 use std::process::{Command, Stdio};
 
+use carousel_control::refusal::REFUSED;
+
 struct Ended {
     code: Option<i32>,
     out: String,
@@ -31,6 +33,6 @@ fn the_version_goes_to_standard_output() {
 #[test]
 fn a_bad_setting_is_named_on_standard_error() {
     let ended = run(&["--port", "high"]);
-    assert_eq!((ended.code, ended.out.as_str()), (Some(1), ""));
+    assert_eq!((ended.code, ended.out.as_str()), (Some(REFUSED.into()), ""));
     assert!(ended.err.contains("port"), "{}", ended.err);
 }

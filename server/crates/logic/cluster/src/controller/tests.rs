@@ -2,11 +2,11 @@
 
 use std::collections::VecDeque;
 
-use carousel_protocol::{Epoch, Position, Seq};
+use carousel_protocol::{Epoch, Position, Seq, SlotId};
 
 use super::*;
 use crate::config::testing::{cluster_of_three, node, slot, spec};
-use crate::config::{MemberStatus, PEER_VERSION, Quorums, apply};
+use crate::config::{ConfigReply, MemberStatus, PEER_VERSION, Quorums, SlotRange, apply};
 
 /// The controller of node 3, which leads the config group, and the other two nodes as it sees them.
 struct Rig {

@@ -15,7 +15,8 @@ struct Ended {
 fn run(words: &[&str]) -> Ended {
     // Not `env!`: the shell of `.cargo/rustc-wrapper` drops variables whose names have a hyphen.
     let program = std::env::var_os("CARGO_BIN_EXE_carousel-server").expect("Cargo runs the tests");
-    let output = Command::new(program).args(words).stdin(Stdio::null()).output().expect("the program can be executed");
+    let output =
+        Command::new(program).args(words).stdin(Stdio::null()).output().expect("the program can be executed");
     Ended {
         code: output.status.code(),
         out: String::from_utf8(output.stdout).expect("it prints text"),

@@ -16,7 +16,7 @@ use carousel_shard::receipts::{Inquiry, Settled, Ticket};
 use carousel_shard::slot_list::Found;
 use serde::{Deserialize, Serialize};
 
-/// What a router asks of a shard.  
+/// What a router asks of a shard.
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Call {
     Retired0(Retired),

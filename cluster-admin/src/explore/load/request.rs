@@ -26,7 +26,7 @@ pub enum Extent {
     Whole,
 }
 
-/// Memory that a lane uses again for each request, and its random.
+/// Memory that a lane uses again for each request, and its random generator.
 #[derive(Debug)]
 pub struct Buffers {
     /// The key's name.
@@ -58,7 +58,7 @@ pub enum Fault {
 }
 
 impl Buffers {
-    /// Empty, with random of that seed.
+    /// Empty, with a generator of that seed.
     pub fn new(seed: u64) -> Self {
         Self {
             key: Vec::new(),

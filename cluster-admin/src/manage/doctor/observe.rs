@@ -30,7 +30,7 @@ pub struct Node {
 }
 
 impl Node {
-    /// A number from `INFO`.  
+    /// A number from `INFO`.
     pub fn number(&self, field: &str) -> Option<u64> {
         info_field(&self.info, field)?.parse().ok()
     }

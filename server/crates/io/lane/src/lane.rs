@@ -45,7 +45,7 @@ impl Lane {
         self.poller.is_ready()
     }
 
-    /// Takes over a connection after its handshake.  
+    /// Takes over a connection after its handshake.
     ///
     /// # Errors
     /// The socket cannot be watched.

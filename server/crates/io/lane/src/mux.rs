@@ -173,7 +173,7 @@ impl Mux {
         Self { side, links, last_opened, control, turns, header, arriving, has_ended }
     }
 
-    /// Adds a link from a local shard.  
+    /// Adds a link from a local shard.
     pub(crate) fn open(&mut self, from: ShardId, to: ShardId) -> LinkNumber {
         // After a wrap, the listener ends the connection.
         self.last_opened.0 = self.last_opened.0.wrapping_add(1);

@@ -78,7 +78,7 @@ pub struct Options {
     pub is_part: bool,
     /// The client caches what its scripts read.
     pub tracks_reads: bool,
-    /// It must not write at its primary before its scripts have ended, and gets [`Status::NeedsOtherSlots`] instead.  
+    /// It must not write at its primary before its scripts have ended, and gets [`Status::NeedsOtherSlots`] instead.
     #[serde(skip)]
     pub is_guarded: bool,
     /// They are encoded apart, and only if any is set.

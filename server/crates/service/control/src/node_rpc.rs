@@ -122,7 +122,7 @@ pub enum NodeReply {
     NotUnderstood(String),
     /// To [`NodeRequest::Renew`]; `None` if the lease is refused.
     Granted(Option<Grant>),
-    /// To   [`NodeRequest::Subscriptions`]; false if it is refused.
+    /// To [`NodeRequest::Subscriptions`]; false if it is refused.
     Published(bool),
     /// To [`NodeRequest::FunctionsVersion`].
     FunctionsVersion(u64),
@@ -208,9 +208,9 @@ pub struct NodeStats {
     pub catching_up: bool,
     /// How far the replicas of its primary slots are behind, by their node.
     pub replica_lag: BTreeMap<NodeId, Lag>,
-    /// What `bytes` would be without compression, if any value is compressed.  
+    /// What `bytes` would be without compression, if any value is compressed.
     pub(crate) full_bytes: Option<u64>,
-    /// See [`carousel_commands::Tables::keys_to_compress`].  
+    /// See [`carousel_commands::Tables::keys_to_compress`].
     pub(crate) keys_to_compress: Option<u64>,
     /// `None` unless `local-reads` is on.
     pub(crate) local_reads: Option<carousel_protocol::admin::LocalReads>,

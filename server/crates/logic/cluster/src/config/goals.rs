@@ -49,7 +49,7 @@ impl DatabaseModes {
 }
 
 impl Goal {
-    /// The entry that begins the change.  
+    /// The entry that begins the change.
     pub fn entry(&self, modes: &DatabaseModes, options: ChangeOptions) -> ChangeEntry {
         let has_prefixes =
             |(number, rule): (_, &Rule)| modes.rules.contains_key(number) || !rule.prefixes().is_empty();

@@ -54,7 +54,7 @@ impl ClusterState {
         }
     }
 
-    /// Whether a member with these shard ports still has to publish them, and can.
+    /// Whether a member with these shard ports still has to publish them.
     pub fn lacks_shard_ports(&self, node: NodeId, ports: Option<ShardPorts>) -> bool {
         self.shard_ports_of(node) != ports
     }

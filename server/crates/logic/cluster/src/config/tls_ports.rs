@@ -15,7 +15,7 @@ impl ClusterState {
         self.tls_port_of(node).or_else(|| Some(self.members.get(&node)?.spec.port)).unwrap_or(0)
     }
 
-    /// Whether a member whose TLS port is `port`, or 0 for none, still has to publish it, and can.
+    /// Whether a member whose TLS port is `port`, or 0 for none, still has to publish it.
     pub fn lacks_tls_port(&self, node: NodeId, port: u16) -> bool {
         self.tls_port_of(node).unwrap_or(0) != port
     }

@@ -12,7 +12,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 impl Control {
-    /// Runs for as long as the node does.  
+    /// Runs for as long as the node does.
     pub(crate) async fn store_wide_scripts(self: Arc<Self>) {
         let unstored = &self.view.scripts.unstored;
         loop {

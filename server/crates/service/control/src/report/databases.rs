@@ -81,7 +81,7 @@ pub(crate) struct DatabaseFigures {
     rates: BTreeMap<u16, f64>,
     /// The nodes whose keys are in `usage`.
     counted: BTreeSet<NodeId>,
-    /// The nodes whose requests are in `rates`.  
+    /// The nodes whose requests are in `rates`.
     rated: BTreeSet<NodeId>,
     /// The nodes whose copies may lack writes.
     behind: BTreeSet<NodeId>,

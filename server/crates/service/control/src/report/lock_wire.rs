@@ -1,6 +1,6 @@
 //! How a [`Listing`] travels between nodes.
 //!
-//! The first fields of each lock and of its entries come first. The other fields follow the whole listing.
+//! The locks and their entries come first, without their details. The details follow the whole listing.
 
 use carousel_protocol::SlotId;
 use carousel_protocol::locks::{ListedEntry, ListedLock};

@@ -35,7 +35,7 @@ impl Handover {
         Ok([serde_json::to_vec(&self.live_values)?, postcard::to_allocvec(&self.inputs)?].join(&b'\n'))
     }
 
-    ///   Errors are dropped, because they may quote a password.
+    /// Errors are dropped, because they may quote a password.
     fn decode(bytes: &[u8]) -> Option<Self> {
         let mut parts = bytes.splitn(2, |byte| *byte == b'\n');
         let live_values = serde_json::from_slice(parts.next()?).ok()?;

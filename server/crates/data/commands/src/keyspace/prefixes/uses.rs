@@ -142,8 +142,7 @@ impl Watched {
         Self { watched_ms, ..Self::default() }
     }
 
-    /// From the uses alone. They may have any cost, and any prefix may be missing from
-    /// incomplete ones.
+    /// From the uses alone. They may have any cost, and any prefix may be missing from incomplete ones.
     pub fn of_uses(watched_ms: u64, uses: BTreeMap<String, PrefixUses>, is_incomplete: bool) -> Self {
         let known = |(prefix, uses)| (prefix, Known { uses, is_frequent: true, ..Known::default() });
         let forgotten = Forgotten(if is_incomplete { vec![u64::MAX; FORGOTTEN_WORDS] } else { Vec::new() });

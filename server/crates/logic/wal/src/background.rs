@@ -12,7 +12,7 @@ use crate::platform;
 pub enum Share {
     /// As an equal: clients wait for what it does.
     Equal,
-    /// It [gives way](give_way): hardly anybody waits for it.
+    /// It gives way to other threads: hardly anybody waits for it.
     GivesWay,
 }
 

@@ -82,7 +82,7 @@ pub struct LogReport {
     pub marks: LogMarks,
     /// What was cut off, if anything.
     pub torn: Option<TornEnd>,
-    /// An operator has [given up](cut_mark) its end: it is cut, now or by a start that was interrupted.
+    /// An operator has given up its end: it is cut, now or by a start that was interrupted.
     pub is_given_up: bool,
     /// And that was before the end of what its checkpoint goes by. No record may be added to it, as some slots would pass over that.
     pub ends_before_checkpoint: bool,
@@ -118,7 +118,7 @@ fn way_to_cut(segment: &Path) -> String {
 /// Only an operator knows whether a log that goes back to its beginning also had everything then.
 const WITHOUT_CHECKPOINT: &str = "Or move that file away and start: the log is complete without it. ";
 
-/// The [marks](cut_mark) in the directory of a log.
+/// The marks of `cut_mark` in the directory of a log.
 pub fn cut_marks<S: Storage>(storage: &S, dir: &Path) -> io::Result<Vec<PathBuf>> {
     let names = storage.list(dir)?.into_iter().map(|name| dir.join(name));
     Ok(names.filter(|name| name.extension().is_some_and(|extension| extension == CUT_MARK)).collect())

@@ -42,7 +42,7 @@ impl Contents {
 #[derive(PartialEq, Debug, Default, Deserialize)]
 pub struct Modes {
     pub is_standalone: bool,
-    /// It includes the partly sharded databases.
+    /// The unsharded and the partly sharded databases.
     pub unsharded: BTreeSet<u16>,
     /// The spread prefixes of each partly sharded database.
     pub prefixes: BTreeMap<u16, Vec<String>>,

@@ -78,10 +78,10 @@ pub struct Options {
     pub is_part: bool,
     /// The client caches what its scripts read.
     pub tracks_reads: bool,
-    /// It must not write at its primary before its scripts have ended, and gets [`Status::NeedsOtherSlots`] instead.
+    /// The request must not write at its primary before its scripts have ended, and gets [`Status::NeedsOtherSlots`] instead.
     #[serde(skip)]
     pub is_guarded: bool,
-    /// They are encoded apart, and only if any is set.
+    /// The marks are encoded apart, and only if any is set.
     #[serde(skip)]
     pub client: ClientMarks,
 }

@@ -21,13 +21,13 @@ pub enum Task {
     Find(Option<Statistics>),
     /// It gathers the figures of `FT.INFO`.
     Describe,
-    /// It lists some keys, in no order.
+    /// The shard lists some keys, in no order.
     ListKeys,
-    /// It lists the tags of this attribute.
+    /// The shard lists the tags of this attribute.
     ListTags(usize),
     /// As [`Task::Find`], for an aggregation without `KNN`.
     Select(Option<Statistics>, Selection),
-    /// It leaves out a new index's first scan. Sent before `FT.CREATE` replies, so no later write is missed.
+    /// The shard leaves out a new index's first scan. Sent before `FT.CREATE` replies, so no later write is missed.
     SkipScan,
 }
 

@@ -12,7 +12,7 @@ use crate::platform;
 pub enum Share {
     /// As an equal: clients wait for what it does.
     Equal,
-    /// It gives way to other threads: hardly anybody waits for it.
+    /// The thread gives way to others, because hardly anybody waits for it.
     GivesWay,
 }
 

@@ -19,7 +19,7 @@ const DRAIN_PATIENCE: Duration = Duration::from_secs(1);
 /// The highest revision that the node has given out.
 ///
 /// # Errors
-/// It has a session, which would not be found in its database's home.
+/// The node has a session, which would not be found in its database's home.
 pub(crate) async fn highest_revision(shards: &[ShardSender]) -> Result<u64> {
     let mut highest = 0;
     for shard in shards {

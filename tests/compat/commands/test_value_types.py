@@ -2,7 +2,6 @@
 
 import shutil
 import socketserver
-import threading
 from pathlib import Path
 
 import pytest
@@ -13,6 +12,7 @@ import moments
 import rdb
 from harness import admin
 from importing import call
+from mock_server import serving
 from moments import report
 
 pytestmark = pytest.mark.usefixtures("stop_servers")
@@ -137,10 +137,8 @@ def test_an_import_takes_json_and_names_what_it_cannot_convert(tmp_path, how):
     (tmp_path / "dump.rdb").write_bytes(DUMP)
     live = ["--from", f"{harness.HOST}:{port}"]
     source = {"replication": live, "scan": [*live, "--scan"], "file": ["--rdb", tmp_path / "dump.rdb"]}[how]
-    with socketserver.ThreadingTCPServer((harness.HOST, port), Source) as server:
-        threading.Thread(target=server.serve_forever, daemon=True).start()
+    with serving(Source, port):
         code, out, err = moments.run(target, "import", *source)
-        server.shutdown()
     assert code == 3 and "MBbloom--" in out and ("binary version 4" in out) == (how == "file"), out + err
     expected = [b'{"a":1.0}', None if how == "file" else b'{"b":[2]}', None]
     assert call(target, "JSON.MGET", *VALUES, ".") == expected

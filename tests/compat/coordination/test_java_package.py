@@ -4,11 +4,10 @@ import re
 import shutil
 import socket
 import socketserver
-import threading
-from contextlib import contextmanager
 
 import harness
 from holders import JAVA, JAVA_CLASSES
+from mock_server import serving
 from test_lock_packages import ROOT, lossy_relay, run_in, tls_node
 
 JUNIT = [
@@ -24,20 +23,10 @@ class Garbage(socketserver.BaseRequestHandler):
         self.request.sendall(b"HTTP/1.1 400 Bad Request\r\n\r\n")
 
 
-@contextmanager
-def garbage_port():
-    with socketserver.TCPServer((harness.HOST, harness.free_port()), Garbage) as server:
-        threading.Thread(target=server.serve_forever, daemon=True).start()
-        try:
-            yield server.server_address[1]
-        finally:
-            server.shutdown()
-
-
 def test_the_junit_tests_pass(lone, redis_server, tmp_path):
     with (
         lossy_relay(lone) as relay,
-        garbage_port() as garbage,
+        serving(Garbage, harness.free_port()) as garbage,
         socket.create_server((harness.HOST, harness.free_port())) as silent,
         tls_node(tmp_path) as (secure, ca),
     ):

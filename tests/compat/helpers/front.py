@@ -1,10 +1,10 @@
 """Stands in front of a server, and answers some requests itself."""
 
 import socketserver
-import threading
 from contextlib import contextmanager, suppress
 
 import harness
+from mock_server import serving
 
 
 def encode_reply(value):
@@ -30,13 +30,5 @@ def front(server, answers):
                     request = b" ".join(words).decode("latin-1")
                     self.wfile.write(encode_reply(answers[request]) if request in answers else behind.call(*words))
 
-    class Listener(socketserver.ThreadingTCPServer):
-        allow_reuse_address = True
-
-    port = harness.free_port()
-    with Listener((harness.HOST, port), Handler) as listener:
-        threading.Thread(target=listener.serve_forever, args=[0.02]).start()
-        try:
-            yield f"{harness.HOST}:{port}"
-        finally:
-            listener.shutdown()
+    with serving(Handler, harness.free_port()) as port:
+        yield f"{harness.HOST}:{port}"

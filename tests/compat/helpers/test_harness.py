@@ -2,6 +2,7 @@
 
 import os
 import socket
+import socketserver
 import subprocess
 import sys
 from pathlib import Path
@@ -9,6 +10,7 @@ from pathlib import Path
 import pytest
 
 import harness
+from mock_server import serving
 from port_blocks import BLOCK_PORTS, PortBlocks
 
 FAILING_TEST = """
@@ -50,3 +52,11 @@ def test_a_block_is_not_given_out_while_it_has_an_owner_or_a_listener():
         other.take(1)
     assert other.take(1) == [first]
     other.release()
+
+
+def test_a_mock_server_takes_a_port_whose_last_connection_is_in_time_wait():
+    port = harness.free_port()
+    for _ in range(2):
+        # This handler closes first, so its end of the connection stays in TIME_WAIT.
+        with serving(socketserver.BaseRequestHandler, port), socket.create_connection((harness.HOST, port)) as client:
+            assert client.recv(1) == b""

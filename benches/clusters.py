@@ -198,9 +198,11 @@ class Node:
 
 
 def start(stack: ExitStack, program: Sequence[object], under: Sequence[str] = ()) -> Node:
-    """A lone Carousel or Valkey with a log. Settings after the program's name override these."""
+    """A lone Carousel or Valkey with a log that is synced each second. Settings after the program's name override these."""
     port = free_port()
     common = ["--bind", HOST, "--port", port, "--dir", scratch(stack), "--save", "", "--appendonly", "yes"]
+    # The two systems have different defaults.
+    common += ["--appendfsync", "everysec"]
     if str(program[0]).endswith("carousel-server") and "--peer-port" not in program:
         common += ["--peer-port", free_port()]
     node = Node(stack, port, [*under, program[0], *common, *program[1:]])

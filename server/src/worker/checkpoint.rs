@@ -34,7 +34,7 @@ use futures::channel::oneshot;
 use futures::future::{Either, select};
 use tokio::sync::mpsc;
 
-use super::journal::Journal;
+use super::log_writer::LogWriter;
 use super::scheduler::{Demand, Job};
 use super::{ShardGuard, ShardHandle};
 
@@ -328,7 +328,7 @@ async fn reserve_disk_space(handle: &Rc<ShardHandle>, writing: &Writing) -> Resu
     let mut tries = 0;
     let taken = loop {
         let Err(error) = writing.ask(|reply| Order::Reserve { bytes, reply }).await? else { break Ok(true) };
-        let cut = handle.enter_own().log.as_mut().and_then(Journal::give_up_oldest);
+        let cut = handle.enter_own().log.as_mut().and_then(LogWriter::give_up_oldest);
         if let Some(cut) = cut {
             writing.ask(|reply| Order::Cut { cut, reply }).await?;
         } else if tries < RESERVE_TRIES_MAX {

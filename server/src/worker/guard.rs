@@ -19,7 +19,7 @@ use carousel_shard::{Refusal, Shard};
 use parking_lot::RwLockReadGuard;
 
 use super::contention::PATIENCE;
-use super::journal::Journal;
+use super::log_writer::LogWriter;
 use super::states::{Phase, Posted, ShardState};
 use super::{Message, ShardHandle};
 
@@ -113,7 +113,7 @@ impl<'a> ShardGuard<'a> {
 }
 
 /// Reserves space in a shard's log, if it has one. An error is the text of the reply.
-pub(crate) struct LogSpace<'a>(RefCell<&'a mut Option<Journal>>);
+pub(crate) struct LogSpace<'a>(RefCell<&'a mut Option<LogWriter>>);
 
 impl LogSpace<'_> {
     /// Reserves for an iteration that writes up to `bytes`.
@@ -122,7 +122,7 @@ impl LogSpace<'_> {
         self.0.borrow_mut().as_mut().map_or(Ok(()), |log| log.admit(bytes))
     }
 
-    /// Reserves for a transaction that has begun: see [`Journal::admit_within`].
+    /// Reserves for a transaction that has begun: see [`LogWriter::admit_within`].
     pub(crate) fn reserve_within(&self, bytes: usize) -> Result<(), &'static str> {
         self.0.borrow_mut().as_mut().map_or(Ok(()), |log| log.admit_within(bytes))
     }

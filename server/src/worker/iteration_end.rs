@@ -15,7 +15,7 @@ use carousel_runtime::{LocalNotify, current};
 use carousel_shard::TurnOutput;
 use carousel_wal::{AppendError, set_aside};
 
-use super::journal::Journal;
+use super::log_writer::LogWriter;
 use super::{Message, ShardGuard, ShardHandle};
 
 /// After requests of so many bytes, the logs are written early. The records are then still in the cache, and their buffer can be reused.
@@ -172,7 +172,8 @@ impl ShardGuard<'_> {
     fn write_log(&mut self, output: &mut TurnOutput) -> Result<bool, AppendError> {
         let handle = self.handle;
         let mut appended = Ok(false);
-        if output.log.is_empty() && !output.needs_sync && self.log.as_ref().is_none_or(Journal::is_settled) {
+        if output.log.is_empty() && !output.needs_sync && self.log.as_ref().is_none_or(LogWriter::is_settled)
+        {
             return appended;
         }
         if let Some(log) = &mut self.log {

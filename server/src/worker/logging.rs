@@ -6,7 +6,7 @@ use carousel_node::{OpenLog, ToShard};
 use carousel_runtime::current;
 use carousel_wal::{AppendError, CloseError, DiskStorage, Log, LogReport};
 
-use super::journal::Journal;
+use super::log_writer::LogWriter;
 use super::states::Phase;
 use super::{Message, ShardGuard, ShardHandle};
 
@@ -16,11 +16,11 @@ const PAUSE: Duration = Duration::from_millis(1);
 const TRANSACTIONS_END_NS: u64 = 5_000_000_000;
 
 impl ShardHandle {
-    /// Wraps an open log in a journal that reports its syncs to this shard.
-    pub(super) fn journal_on(&self, (log, report): OpenLog) -> std::io::Result<Journal> {
+    /// Wraps an open log in a writer that reports its syncs to this shard.
+    pub(super) fn log_writer_on(&self, (log, report): OpenLog) -> std::io::Result<LogWriter> {
         let to_self = self.mailboxes[self.id.index()].clone();
         let policy = carousel_settings::sync_policy(self.node.settings().appendfsync);
-        Journal::new(log, &report, policy, move |synced| {
+        LogWriter::new(log, &report, policy, move |synced| {
             to_self.send(Message::Control(ToShard::Synced(synced)))
         })
     }
@@ -30,9 +30,10 @@ impl ShardHandle {
         if !self.enter_own().core.config.has_begun() {
             return Err("the node has not begun yet".into());
         }
-        let mut journal = self.journal_on((log, LogReport::default())).map_err(|error| error.to_string())?;
-        journal.begin(self.enter_own().incarnation)?;
-        self.enter_own().replace_log(Some(journal));
+        let mut writer =
+            self.log_writer_on((log, LogReport::default())).map_err(|error| error.to_string())?;
+        writer.begin(self.enter_own().incarnation)?;
+        self.enter_own().replace_log(Some(writer));
         let until_ns = self.now().mono_ns + TRANSACTIONS_END_NS;
         while !self.enter_own().try_to_use_log() {
             if self.now().mono_ns > until_ns {
@@ -100,7 +101,7 @@ impl ShardHandle {
 
 impl ShardGuard<'_> {
     /// Replaces the log, and returns the previous one.
-    pub(super) fn replace_log(&mut self, log: Option<Journal>) -> Option<Journal> {
+    pub(super) fn replace_log(&mut self, log: Option<LogWriter>) -> Option<LogWriter> {
         self.handle.node.set_log(self.id, log.as_ref().map(|log| (log.salt(), log.progress().clone())));
         std::mem::replace(&mut self.log, log)
     }
@@ -135,7 +136,7 @@ impl ShardGuard<'_> {
         if self.core.turn_log_bytes() > 0 {
             return;
         }
-        if let Some(Err(error)) = self.log.as_mut().map(Journal::retry) {
+        if let Some(Err(error)) = self.log.as_mut().map(LogWriter::retry) {
             self.log_failed(&error);
         }
         self.note_log_position();

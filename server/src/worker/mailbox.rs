@@ -74,10 +74,10 @@ impl ShardHandle {
 
     /// Replaces the state machine with the one that was loaded from disk.
     fn install_loaded(&self, core: Shard, log: Option<OpenLog>) -> std::io::Result<()> {
-        let journal = log.map(|log| self.journal_on(log)).transpose()?;
+        let writer = log.map(|log| self.log_writer_on(log)).transpose()?;
         self.refresh_settings();
         let mut shard = self.enter_own();
-        shard.replace_log(journal);
+        shard.replace_log(writer);
         shard.core = core;
         shard.post_durable();
         shard.apply_settings();

@@ -20,10 +20,10 @@ mod gathering;
 mod guard;
 mod invalidations;
 mod iteration_end;
-pub mod journal;
 mod lanes;
 mod link;
 mod log_reads;
+pub mod log_writer;
 mod logging;
 mod mailbox;
 mod memory;
@@ -58,7 +58,7 @@ use carousel_protocol::{ShardId, SlotId};
 use carousel_runtime::mailbox::{Mailbox, Sender};
 use carousel_runtime::{clock, current, turns};
 use futures::channel::oneshot;
-use journal::Journal;
+use log_writer::LogWriter;
 
 pub(crate) use self::clients::Arrival;
 #[cfg(test)]
@@ -141,7 +141,7 @@ pub struct ShardContext {
     /// The state machines of all shards. If the node is loading, the loaded ones replace them later.
     pub cores: Cores,
     /// The log to append to, under `appendonly yes`, if it has been read.
-    pub log: Option<Journal>,
+    pub log: Option<LogWriter>,
     /// Its mailbox.
     pub mailbox: Mailbox<Message>,
     /// Mailboxes of all shards of the node.

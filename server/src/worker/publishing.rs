@@ -7,7 +7,7 @@ use carousel_runtime::turns;
 use carousel_shard::survey::Survey;
 use carousel_store as store;
 
-use super::journal::Journal;
+use super::log_writer::LogWriter;
 use super::states::ShardState;
 use super::{ShardGuard, ShardHandle};
 
@@ -178,12 +178,12 @@ impl ShardHandle {
         self.metrics.busiest_turn.note(turns::take_busiest().as_nanos() as u64);
         self.metrics.changes.set(core.stats().changes());
         self.metrics.log_lost.set(core.turn.has_lost_log().into());
-        let of_log = |figure: fn(&Journal) -> u64| log.as_ref().map_or(0, figure);
+        let of_log = |figure: fn(&LogWriter) -> u64| log.as_ref().map_or(0, figure);
         self.metrics.log_full.set(of_log(|log| log.is_full().into()));
-        self.metrics.log_bytes.set(of_log(Journal::bytes_to_replay));
-        self.metrics.log_records.set(of_log(Journal::records_to_replay));
-        self.metrics.log_kept_bytes.set(of_log(Journal::kept_bytes));
-        self.metrics.checkpoint_bytes.set(of_log(Journal::checkpoint_bytes));
+        self.metrics.log_bytes.set(of_log(LogWriter::bytes_to_replay));
+        self.metrics.log_records.set(of_log(LogWriter::records_to_replay));
+        self.metrics.log_kept_bytes.set(of_log(LogWriter::kept_bytes));
+        self.metrics.checkpoint_bytes.set(of_log(LogWriter::checkpoint_bytes));
         let full_bytes = core.tables.full_bytes_of_keys() as u64;
         let needed = log.as_ref().map_or(0, |log| log.checkpoint_needed(full_bytes));
         self.metrics.checkpoint_needed.set(needed);

@@ -23,9 +23,9 @@ use super::contention::ClaimPace;
 use super::durability::Durability;
 use super::gathering::Gathering;
 use super::invalidations::Invalidations;
-use super::journal::Journal;
 use super::lanes::SharedLane;
 use super::link::Links;
+use super::log_writer::LogWriter;
 use super::memory::MemoryVerdict;
 use super::signal::Signal;
 use crate::blocking::shard::Wakeup;
@@ -37,7 +37,7 @@ const SPINS: usize = 200;
 pub(crate) struct ShardState {
     /// The state machine.
     pub(crate) core: Shard,
-    pub(crate) log: Option<Journal>,
+    pub(crate) log: Option<LogWriter>,
     pub(super) links: Links,
     pub(super) durability: Durability,
     pub(super) invalidations: Invalidations,

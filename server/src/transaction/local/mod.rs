@@ -34,7 +34,7 @@ use crate::execute::observe::note_flush;
 use crate::execute::{copy, each_shard, malformed, view};
 use crate::plan::OneShard;
 use crate::plan::{Target, is_copy, is_write, route_owned};
-use crate::worker::journal::MISCONF_FULL;
+use crate::worker::log_writer::MISCONF_FULL;
 use crate::worker::{Frozen, KeptShard, LogSpace, ScriptLock, ShardHandle};
 
 /// Commands that are being executed atomically, and the slots that they hold.

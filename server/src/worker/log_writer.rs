@@ -53,7 +53,7 @@ fn next_checkpoint_bytes((last, full_bytes_before): (u64, u64), log_bytes: u64, 
 }
 
 /// A shard's log, its sync thread, and the iterations that wait for a sync.
-pub struct Journal<S: Storage = DiskStorage> {
+pub struct LogWriter<S: Storage = DiskStorage> {
     log: Log<S>,
     /// Dropped before the log: it syncs the log's files.
     _syncer: Syncer,
@@ -87,7 +87,7 @@ pub struct Journal<S: Storage = DiskStorage> {
     ticks: u32,
 }
 
-impl<S: Storage> Journal<S> {
+impl<S: Storage> LogWriter<S> {
     /// Wraps an open log. `read` reports what the log contained. The sync thread calls `on_sync` whenever a position is
     /// durable, and once if syncing fails permanently.
     ///
@@ -573,27 +573,27 @@ mod tests {
     const IDENTITY: LogIdentity = LogIdentity { node: NodeId([9; 20]), shard: ShardId(0) };
     const OPTIONS: LogOptions = LogOptions { segment_bytes: 8 << 20 };
 
-    fn journal(log: Log<MemoryStorage>) -> Journal<MemoryStorage> {
-        Journal::new(log, &LogReport::default(), SyncPolicy::No, |_| ()).unwrap()
+    fn writer(log: Log<MemoryStorage>) -> LogWriter<MemoryStorage> {
+        LogWriter::new(log, &LogReport::default(), SyncPolicy::No, |_| ()).unwrap()
     }
 
-    /// A journal, and the positions that its sync thread reaches.
-    fn journal_with_syncs(
+    /// A writer, and the positions that its sync thread reaches.
+    fn writer_with_syncs(
         log: Log<MemoryStorage>,
         policy: SyncPolicy,
-    ) -> (Journal<MemoryStorage>, mpsc::Receiver<LogPosition>) {
+    ) -> (LogWriter<MemoryStorage>, mpsc::Receiver<LogPosition>) {
         let (told, synced) = mpsc::channel();
         let on_sync = move |position: Result<_, _>| {
             let _ = told.send(position.unwrap());
         };
-        (Journal::new(log, &LogReport::default(), policy, on_sync).unwrap(), synced)
+        (LogWriter::new(log, &LogReport::default(), policy, on_sync).unwrap(), synced)
     }
 
-    /// A journal on a disk with `space_left` bytes free after the first segment.
-    fn new_journal(storage: &MemoryStorage, space_left: u64) -> Journal<MemoryStorage> {
+    /// A writer on a disk with `space_left` bytes free after the first segment.
+    fn new_writer(storage: &MemoryStorage, space_left: u64) -> LogWriter<MemoryStorage> {
         let log = Log::create(storage.clone(), Path::new(DIR), IDENTITY, OPTIONS).unwrap();
         set_space(storage, Some(space_left));
-        journal(log)
+        writer(log)
     }
 
     fn set_space(storage: &MemoryStorage, space_left: Option<u64>) {
@@ -613,14 +613,14 @@ mod tests {
     }
 
     /// Writes as long as that is admitted.
-    fn fill(journal: &mut Journal<MemoryStorage>, record: &Bytes) {
-        fill_leaving(journal, record, 0);
+    fn fill(writer: &mut LogWriter<MemoryStorage>, record: &Bytes) {
+        fill_leaving(writer, record, 0);
     }
 
     /// The same, for a writer that leaves `left` bytes to others.
-    fn fill_leaving(journal: &mut Journal<MemoryStorage>, record: &Bytes, left: usize) {
-        while journal.admit(record.len() + left).is_ok() {
-            journal.append(std::slice::from_ref(record), 0, false).unwrap();
+    fn fill_leaving(writer: &mut LogWriter<MemoryStorage>, record: &Bytes, left: usize) {
+        while writer.admit(record.len() + left).is_ok() {
+            writer.append(std::slice::from_ref(record), 0, false).unwrap();
         }
     }
 
@@ -628,26 +628,26 @@ mod tests {
     fn everysec_waits_for_a_disk_that_takes_longer_than_a_second() {
         let storage = MemoryStorage::new(1);
         let log = Log::create(storage.clone(), Path::new(DIR), IDENTITY, OPTIONS).unwrap();
-        let (mut journal, synced) = journal_with_syncs(log, SyncPolicy::EverySecond);
+        let (mut writer, synced) = writer_with_syncs(log, SyncPolicy::EverySecond);
         storage.change_faults(|faults| faults.hold_syncs = true);
         let mut turn = 0;
-        assert!(!journal.append(&[record(1)], turn, false).unwrap(), "the disk has its second");
-        while !journal.log.progress().is_behind() {
+        assert!(!writer.append(&[record(1)], turn, false).unwrap(), "the disk has its second");
+        while !writer.log.progress().is_behind() {
             std::thread::yield_now();
         }
         turn += 1;
-        assert!(journal.append(&[record(1)], turn, false).unwrap(), "it has had it");
+        assert!(writer.append(&[record(1)], turn, false).unwrap(), "it has had it");
         storage.change_faults(|faults| faults.hold_syncs = false);
-        while journal.synced(synced.recv().unwrap()) != Some(turn) {}
-        assert!(!journal.append(&[record(1)], turn + 1, false).unwrap(), "it has caught up");
-        assert!(journal.log.progress().delayed_syncs() > 0);
+        while writer.synced(synced.recv().unwrap()) != Some(turn) {}
+        assert!(!writer.append(&[record(1)], turn + 1, false).unwrap(), "it has caught up");
+        assert!(writer.log.progress().delayed_syncs() > 0);
     }
 
     #[test]
     fn the_next_segment_is_made_before_it_is_needed() {
         let storage = MemoryStorage::new(1);
-        let mut journal = new_journal(&storage, 100 * OPTIONS.segment_bytes);
-        journal.append(&[record(OPTIONS.segment_bytes as usize / 2)], 0, false).unwrap();
+        let mut writer = new_writer(&storage, 100 * OPTIONS.segment_bytes);
+        writer.append(&[record(OPTIONS.segment_bytes as usize / 2)], 0, false).unwrap();
         let began = std::time::Instant::now();
         while storage.files().len() < 2 {
             assert!(began.elapsed().as_secs() < 30, "nobody makes it");
@@ -673,25 +673,25 @@ mod tests {
     #[test]
     fn a_full_disk_has_room_for_the_notes_of_those_who_were_admitted() {
         let storage = MemoryStorage::new(1);
-        let mut journal = new_journal(&storage, 0);
-        fill(&mut journal, &record(50_000));
-        fill(&mut journal, &record(1));
+        let mut writer = new_writer(&storage, 0);
+        fill(&mut writer, &record(50_000));
+        fill(&mut writer, &record(1));
         for _ in 0..10_000 {
-            journal.append(&[record(30)], 0, false).unwrap();
+            writer.append(&[record(30)], 0, false).unwrap();
         }
-        assert_eq!(journal.has_written(journal.next_position()), Ok(true));
+        assert_eq!(writer.has_written(writer.next_position()), Ok(true));
     }
 
     #[test]
     fn a_disk_that_is_full_does_not_end_a_transaction_in_the_middle() {
         let storage = MemoryStorage::new(1);
-        let mut journal = new_journal(&storage, 0);
-        fill(&mut journal, &record(100));
+        let mut writer = new_writer(&storage, 0);
+        fill(&mut writer, &record(100));
         let record = record(50_000);
         let mut taken = 0;
-        while journal.admit_within(record.len()).is_ok() {
-            assert!(journal.admit(record.len()).is_err(), "who begins is refused");
-            journal.append(std::slice::from_ref(&record), 0, false).unwrap();
+        while writer.admit_within(record.len()).is_ok() {
+            assert!(writer.admit(record.len()).is_err(), "who begins is refused");
+            writer.append(std::slice::from_ref(&record), 0, false).unwrap();
             taken += record.len();
         }
         // Up to one segment of it may have fitted on the disk.
@@ -702,16 +702,16 @@ mod tests {
     #[test]
     fn on_a_full_disk_who_frees_memory_goes_on_and_others_do_not() {
         let storage = MemoryStorage::new(1);
-        let mut journal = new_journal(&storage, 12 << 20);
-        journal.set_leave_free(12 << 20);
+        let mut writer = new_writer(&storage, 12 << 20);
+        writer.set_leave_free(12 << 20);
         let record = record(1000);
-        fill_leaving(&mut journal, &record, LOG_REMOVALS_BYTES);
+        fill_leaving(&mut writer, &record, LOG_REMOVALS_BYTES);
         let mut removals_bytes = 0;
-        while journal.admit(record.len()).is_ok() {
-            journal.append(std::slice::from_ref(&record), 0, false).unwrap();
+        while writer.admit(record.len()).is_ok() {
+            writer.append(std::slice::from_ref(&record), 0, false).unwrap();
             removals_bytes += record.len();
-            journal.retry().unwrap();
-            assert!(journal.admit(record.len() + LOG_REMOVALS_BYTES).is_err(), "at {removals_bytes}");
+            writer.retry().unwrap();
+            assert!(writer.admit(record.len() + LOG_REMOVALS_BYTES).is_err(), "at {removals_bytes}");
         }
         assert!(removals_bytes > 10 << 20, "{removals_bytes} bytes");
     }
@@ -721,77 +721,77 @@ mod tests {
         let storage = MemoryStorage::new(1);
         let log = Log::create(storage.clone(), Path::new(DIR), IDENTITY, OPTIONS).unwrap();
         set_space(&storage, Some(6 << 20));
-        let (mut journal, synced) = journal_with_syncs(log, SyncPolicy::No);
-        journal.set_leave_free(6 << 20);
-        fill_leaving(&mut journal, &record(1000), LOG_REMOVALS_BYTES);
-        journal.end_full_segment();
-        journal.begin_checkpoint(None, 0);
-        let from = journal.next_position();
+        let (mut writer, synced) = writer_with_syncs(log, SyncPolicy::No);
+        writer.set_leave_free(6 << 20);
+        fill_leaving(&mut writer, &record(1000), LOG_REMOVALS_BYTES);
+        writer.end_full_segment();
+        writer.begin_checkpoint(None, 0);
+        let from = writer.next_position();
         let extent = CheckpointExtent { replay_from: from, ..CheckpointExtent::default() };
-        let cut = journal.cut(journal.end_checkpoint(extent), 0, 0);
+        let cut = writer.cut(writer.end_checkpoint(extent), 0, 0);
         assert_eq!(cut.run().unwrap(), 1);
         // The sync thread takes a few bytes of the disk for its mark.
-        journal.log.progress().request(from);
+        writer.log.progress().request(from);
         while synced.recv().unwrap() < from {}
         // A checkpoint that fails is tried again and again, and takes nothing more each time.
         let left = storage.room(Path::new(DIR)).unwrap();
         for _ in 0..5 {
-            journal.end_full_segment();
-            journal.retry().unwrap();
+            writer.end_full_segment();
+            writer.retry().unwrap();
         }
         assert_eq!(storage.room(Path::new(DIR)).unwrap(), left);
         set_space(&storage, Some(2 * OPTIONS.segment_bytes + (6 << 20)));
-        journal.retry().unwrap();
-        assert!(!journal.is_full());
+        writer.retry().unwrap();
+        assert!(!writer.is_full());
     }
 
     #[test]
     fn what_is_left_of_a_disk_is_used_in_shorter_segments() {
         let storage = MemoryStorage::new(1);
-        let mut journal = new_journal(&storage, 5 << 20);
-        fill(&mut journal, &record(1000));
-        assert!(journal.kept_bytes() > OPTIONS.segment_bytes, "{} bytes", journal.kept_bytes());
+        let mut writer = new_writer(&storage, 5 << 20);
+        fill(&mut writer, &record(1000));
+        assert!(writer.kept_bytes() > OPTIONS.segment_bytes, "{} bytes", writer.kept_bytes());
     }
 
     #[test]
     fn a_full_disk_is_left_alone_between_two_ticks() {
         let storage = MemoryStorage::new(1);
-        let mut journal = new_journal(&storage, 0);
-        fill(&mut journal, &record(100));
-        assert!(journal.admit(100).is_err(), "less than was refused: it is tried once");
+        let mut writer = new_writer(&storage, 0);
+        fill(&mut writer, &record(100));
+        assert!(writer.admit(100).is_err(), "less than was refused: it is tried once");
         let changes = storage.changes();
         for _ in 0..100 {
-            assert!(journal.admit(100).is_err());
+            assert!(writer.admit(100).is_err());
         }
         assert_eq!(storage.changes(), changes);
         // Writes that cannot be refused also wait for the tick.
-        while journal.has_written(LogPosition(0)).is_ok() {
-            journal.append(&[record(50_000)], 0, false).unwrap();
+        while writer.has_written(LogPosition(0)).is_ok() {
+            writer.append(&[record(50_000)], 0, false).unwrap();
         }
         let tried = storage.changes();
-        journal.append(&[record(50_000)], 0, false).unwrap();
+        writer.append(&[record(50_000)], 0, false).unwrap();
         assert_eq!(storage.changes(), tried);
         set_space(&storage, None);
-        journal.retry().unwrap();
-        assert_eq!(journal.has_written(journal.next_position()), Ok(true));
+        writer.retry().unwrap();
+        assert_eq!(writer.has_written(writer.next_position()), Ok(true));
     }
 
     #[test]
     fn one_write_that_is_too_long_for_the_disk_stops_no_others() {
         let storage = MemoryStorage::new(1);
-        let mut journal = new_journal(&storage, OPTIONS.segment_bytes + 100);
-        assert!(journal.admit(2 * OPTIONS.segment_bytes as usize).is_err());
+        let mut writer = new_writer(&storage, OPTIONS.segment_bytes + 100);
+        assert!(writer.admit(2 * OPTIONS.segment_bytes as usize).is_err());
         let record = record(50_000);
         for _ in 0..OPTIONS.segment_bytes / 50_000 {
-            journal.admit(record.len()).unwrap();
-            journal.append(std::slice::from_ref(&record), 0, false).unwrap();
+            writer.admit(record.len()).unwrap();
+            writer.append(std::slice::from_ref(&record), 0, false).unwrap();
         }
     }
 
     #[test]
     fn a_start_has_room_for_its_notes_whatever_filled_the_disk() {
         let storage = MemoryStorage::new(1);
-        let mut first = new_journal(&storage, 0);
+        let mut first = new_writer(&storage, 0);
         fill(&mut first, &record(50_000));
         // Records from a primary are appended without a reservation.
         while first.has_written(LogPosition(0)).is_ok() {
@@ -805,20 +805,20 @@ mod tests {
                 .unwrap();
         let settled = vec![record(20); 10_000].concat();
         log.append(&settled).unwrap();
-        assert_eq!(journal(log).begin(Incarnation(2)), Ok(()));
+        assert_eq!(writer(log).begin(Incarnation(2)), Ok(()));
     }
 
     #[test]
     fn a_log_is_full_from_the_first_refusal_until_there_is_room_for_what_was_refused() {
         let storage = MemoryStorage::new(1);
-        let mut journal = new_journal(&storage, 0);
-        fill(&mut journal, &record(100));
-        assert!(journal.is_full());
-        journal.retry().unwrap();
-        assert!(journal.is_full(), "nothing has changed");
+        let mut writer = new_writer(&storage, 0);
+        fill(&mut writer, &record(100));
+        assert!(writer.is_full());
+        writer.retry().unwrap();
+        assert!(writer.is_full(), "nothing has changed");
         set_space(&storage, None);
-        journal.retry().unwrap();
-        assert!(!journal.is_full());
-        assert_eq!(journal.admit(100), Ok(()));
+        writer.retry().unwrap();
+        assert!(!writer.is_full());
+        assert_eq!(writer.admit(100), Ok(()));
     }
 }

@@ -36,6 +36,15 @@ class Failure(SystemExit):
     """Ends the script with a message."""
 
 
+def scratch(stack: ExitStack, parent: Path | None = None) -> Path:
+    """A directory that is deleted with the stack."""
+    return Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="carousel-bench-", dir=parent)))
+
+
+#: Makes one server's data directory, which is deleted with the stack.
+Disk = Callable[[ExitStack], Path]
+
+
 @dataclass(frozen=True)
 class Setup:
     """Where the programs are, and how a cluster differs from the default."""
@@ -105,16 +114,11 @@ def free_port() -> int:
     raise Failure(f"no free port between {PORT_MIN} and {PORT_MAX}")
 
 
-def scratch(stack: ExitStack) -> Path:
-    """A directory that is deleted with the stack."""
-    return Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="carousel-bench-")))
-
-
-def compiled(stack: ExitStack, name: str) -> Path:
+def compiled(stack: ExitStack, name: str, *flags: str) -> Path:
     """Builds one of the C programs in this directory."""
     program = scratch(stack) / name
     try:
-        run("cc", "-O2", "-o", program, Path(__file__).with_name(f"{name}.c"), "-lm")
+        run("cc", "-O2", "-o", program, Path(__file__).with_name(f"{name}.c"), "-lm", *flags)
     except FileNotFoundError:
         raise Failure(f"cannot build {name}.c: install a C compiler as cc") from None
     return program
@@ -197,10 +201,10 @@ class Node:
         return self.resident_bytes("RssAnon") / 2**20
 
 
-def start(stack: ExitStack, program: Sequence[object], under: Sequence[str] = ()) -> Node:
-    """A lone Carousel or Valkey with a log that is synced each second. Settings after the program's name override these."""
+def start(stack: ExitStack, program: Sequence[object], under: Sequence[str] = (), disk: Disk = scratch) -> Node:
+    """A lone Carousel or Valkey with `appendfsync everysec`. Settings after the program's name override these."""
     port = free_port()
-    common = ["--bind", HOST, "--port", port, "--dir", scratch(stack), "--save", "", "--appendonly", "yes"]
+    common = ["--bind", HOST, "--port", port, "--dir", disk(stack), "--save", "", "--appendonly", "yes"]
     # The two systems have different defaults.
     common += ["--appendfsync", "everysec"]
     if str(program[0]).endswith("carousel-server") and "--peer-port" not in program:
@@ -216,9 +220,10 @@ def start_standalone(
     under: Sequence[str] = (),
     delay_ms: float = 0,
     options: Sequence[object] = (),
+    disk: Disk = scratch,
 ) -> list[Node]:
     """A standalone cluster of three Carousel nodes. The primary of database 0 comes first. `create` gets `options`."""
-    nodes = [start(stack, [*server, *delayed_peer_port(stack, delay_ms)], under) for _ in range(3)]
+    nodes = [start(stack, [*server, *delayed_peer_port(stack, delay_ms)], under, disk) for _ in range(3)]
     admin = [Path(str(server[0])).with_name("cluster-admin"), "--node", nodes[0].address]
     run(*admin, "create", "--standalone", *options, *(node.address for node in nodes))
     primary = json.loads(run(*admin, "database", "list", "--json"))["databases"][0]["primary"]

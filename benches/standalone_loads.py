@@ -9,6 +9,7 @@ from pathlib import Path
 
 from clusters import (
     HOST,
+    Disk,
     Node,
     Setup,
     compiled,
@@ -87,11 +88,11 @@ class Generator:
     def measure(self, target: Target, roles: list[Role], connections: int, seconds: float) -> Figures:
         command = self.command(target, roles, connections, seconds)
         before_s = sum(node.processor_s() for node in target.nodes)
-        count, _, p50_us, *_ = map(float, run(*command).split())
+        count, _, p50_us, p99_us, _ = map(float, run(*command).split())
         # The replicas' work belongs to these requests too.
         time.sleep(0.05)
         spent_s = sum(node.processor_s() for node in target.nodes) - before_s
-        return {"cpu": spent_s / count, "rate": count / seconds, "p50": p50_us}
+        return {"cpu": spent_s / count, "rate": count / seconds, "p50": p50_us, "p99": p99_us}
 
 
 def filled(nodes: list[Node]) -> list[Node]:
@@ -102,15 +103,16 @@ def filled(nodes: list[Node]) -> list[Node]:
     return nodes
 
 
-def start_ours(stack: ExitStack, setup: Setup, *options: object) -> list[Node]:
+def start_ours(stack: ExitStack, setup: Setup, *options: object, disk: Disk = scratch) -> list[Node]:
     # The generator shares the cores, so the shards are not pinned to them.
     server = [setup.carousel_dir / "carousel-server", "--pin", "no", "--auto-aof-rewrite-percentage", 0]
-    return filled(start_standalone(stack, [*server, *setup.carousel_settings], (), setup.delay_ms, options))
+    return filled(start_standalone(stack, [*server, *setup.carousel_settings], (), setup.delay_ms, options, disk))
 
 
-def start_valkey(stack: ExitStack, setup: Setup) -> list[Node]:
+def start_valkey(stack: ExitStack, setup: Setup, *settings: object, disk: Disk = scratch) -> list[Node]:
     server = [setup.valkey_dir / "valkey-server", "--auto-aof-rewrite-percentage", 0, "--repl-diskless-sync-delay", 0]
-    nodes = [start(stack, server)]
-    nodes += [start(stack, [*server, "--replicaof", HOST, nodes[0].port]) for _ in range(2)]
+    server += settings
+    nodes = [start(stack, server, disk=disk)]
+    nodes += [start(stack, [*server, "--replicaof", HOST, nodes[0].port], disk=disk) for _ in range(2)]
     wait_for(nodes, "Valkey's replicas", lambda: nodes[0].call("INFO", "replication").count("state=online") == 2)
     return filled(nodes)

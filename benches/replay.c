@@ -1,4 +1,4 @@
-// The load generator of benches/deployed and benches/standalone: a closed loop that replays encoded batches to servers on 127.0.0.1.
+// The load generator of benches/deployed, standalone and durable: a closed loop that replays encoded batches to servers on 127.0.0.1.
 //
 //     replay SECONDS CONNECTIONS PORT FILE [PORT FILE]...
 //

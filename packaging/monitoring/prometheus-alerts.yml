@@ -118,6 +118,14 @@ groups:
           summary: "1 % of the commits on {{ $labels.instance }} take {{ $value | humanizeDuration }} or more."
           description: Check the disks of the node and its replicas, and the network between them.
 
+      - alert: CarouselDiskSlow
+        expr: histogram_quantile(0.5, rate(carousel_disk_sync_seconds_bucket[5m])) > 0.025
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Half of the syncs of {{ $labels.instance }} take {{ $value | humanizeDuration }} or more."
+          description: Its disk is slow, and writes wait for it whenever they need its copy. Move other programs off it, or replace it.
+
       - alert: CarouselMoveStuck
         expr: max by (job) (carousel_move_slots_remaining > 0 and changes(carousel_move_slots_remaining[15m]) == 0)
         for: 5m

@@ -233,6 +233,21 @@ pub struct HealthReport {
     /// By the id of each node that has `local-reads` on.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub local_reads: BTreeMap<String, LocalReads>,
+    /// What an acknowledged write survives. Absent while a member may run version 0.6.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub durability: Option<Durability>,
+}
+
+/// Part of [`HealthReport`]: what an acknowledged write survives, by the weakest settings of the nodes that answer.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Durability {
+    /// The fewest nodes that have it.
+    pub copies: u8,
+    /// Whether it is on their disks.
+    pub survives_power_loss: bool,
+    /// One line for the operator.
+    pub text: String,
 }
 
 /// One node's part in local reads. It counts from its start, or from `CONFIG RESETSTAT`.
@@ -313,6 +328,7 @@ impl From<StatusReport> for HealthReport {
             full_bytes: BTreeMap::new(),
             compression_pending_keys: 0,
             local_reads: BTreeMap::new(),
+            durability: None,
         }
     }
 }

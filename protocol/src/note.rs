@@ -60,6 +60,8 @@ pub enum NoteCode {
     MemoryFull,
     /// A member with the home of a database is near its memory limit.
     MemoryFilling,
+    /// A node's syncs take long.
+    SlowDisk,
     /// A code of a later version.
     #[serde(other)]
     Other,

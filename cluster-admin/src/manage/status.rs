@@ -164,6 +164,7 @@ fn show(
         status.config_version,
         leader(status)
     ));
+    lines.extend(health.durability.iter().map(|durability| durability.text.clone()));
     match brief {
         Some(_) => lines.extend(summary(health, databases)),
         None => lines.push(table(report, &status.nodes, databases).to_string()),

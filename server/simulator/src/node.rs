@@ -393,7 +393,7 @@ impl World {
         }
         let seat = self.live_seat(at.node, at.seat);
         seat.unsynced.push_back(unsynced);
-        // As `worker::journal`.
+        // As `worker::log_writer`.
         let earlier = seat.sync_waits.back().map(|wait| wait.0);
         let until = if promise || (always && !bytes.is_empty()) { Some(end) } else { earlier };
         match until {
@@ -523,6 +523,10 @@ impl World {
         let has_begun = process.begun;
         if !self.nodes[at.node].disk.is_whole {
             self.nodes[at.node].damaged_until = self.now;
+            if whole {
+                // As `publish`, which syncs the logs before it records that they have caught up.
+                self.nodes[at.node].disk.logs.iter_mut().for_each(|log| log.synced = log.bytes.len());
+            }
         }
         self.nodes[at.node].disk.is_whole |= whole;
         if whole {
@@ -643,6 +647,8 @@ impl World {
             return;
         }
         let has_lost_log = ended.seats.iter().any(|seat| seat.core.turn.has_lost_log());
+        // A run that has begun with synced copies is recorded as whole, although it reports a gap until it has caught up.
+        disk.is_whole |= disk.gap == Gap::Unlikely;
         let was_synced = self.scenario.logging == Logging::Always && disk.is_whole && !has_lost_log;
         disk.gap = if power_loss && was_synced { Gap::Unlikely } else { Gap::Recent };
     }

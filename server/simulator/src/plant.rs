@@ -127,6 +127,12 @@ impl Plant {
                 | Bug::WatchPastModeChange
                 | Bug::RedirectedFlush
                 | Bug::CheckpointUnsynced
+                | Bug::AckBeforeBatch
+                | Bug::BatchOvertakesEarlier
+                | Bug::RingFreedBeforeSync
+                | Bug::SmallWriteOvertakesLarge
+                | Bug::JournalOutlivesReplay
+                | Bug::JournalNotReplayed
                 | Bug::LongLease
                 | Bug::UncommittedRead
                 | Bug::ReadPastRemoval

@@ -17,7 +17,6 @@ use super::input::Input;
 use super::serve::Connection;
 use crate::blocking::blocked::Unserved;
 use crate::blocking::wait::deadline_ns;
-use crate::execute::session::syncs_always;
 use crate::execute::{Failure, error_reply, reply_of};
 use crate::plan::may_write;
 use crate::relay::{Copies, QuorumCheck, ReplicaPolls};
@@ -124,7 +123,7 @@ impl Connection {
         } else {
             replicas_acknowledging(&handle.node)
         };
-        let is_synced = Cell::new(syncs_always(&handle.node.settings()));
+        let is_synced = Cell::new(handle.are_acknowledged_writes_synced());
         let count = Cell::new(committed as usize);
         let sync_here = async {
             if local {

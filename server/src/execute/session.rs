@@ -7,8 +7,8 @@ use carousel_node::clients::ClientRegistry;
 use carousel_node::clients::session::{Login, Session};
 use carousel_protocol::command_table::CommandId;
 use carousel_protocol::resp::ReplyWriter;
-use carousel_settings::scope::{COMPRESS_VALUES, LIST_COMPRESS_DEPTH, LOCAL_READS};
-use carousel_settings::{AppendFsync, Settings, SettingsChange};
+use carousel_settings::SettingsChange;
+use carousel_settings::scope::{APPENDFSYNC, COMPRESS_VALUES, LIST_COMPRESS_DEPTH, LOCAL_READS};
 use carousel_shard::command::OwnedCommand;
 
 use crate::worker::ShardHandle;
@@ -52,7 +52,7 @@ pub(crate) fn execute_in_session(
             }
             if session.wait_aof.take().is_some() {
                 // As in Redis: within a transaction nothing is waited for.
-                wait_aof_reply(syncs_always(&handle.node.settings()), &mut reply);
+                wait_aof_reply(handle.are_acknowledged_writes_synced(), &mut reply);
             }
         }
     }
@@ -94,22 +94,17 @@ fn save_later(command: &OwnedCommand, handle: &ShardHandle, reply: &mut ReplyWri
     }
 }
 
-/// `CONFIG SET` within a transaction, of a setting whose change takes time. `list-compress-depth` is accepted there, and
-/// is changed after the transaction.
+/// `CONFIG SET` within a transaction, of a setting whose change takes time. `list-compress-depth` and `appendfsync` are
+/// accepted there, and are changed after the transaction.
 fn configure_later(change: SettingsChange, handle: &ShardHandle, reply: &mut ReplyWriter<'_>) {
     if let Some(name) =
         [COMPRESS_VALUES, LOCAL_READS].into_iter().find(|name| change.value_of(name).is_some())
     {
         reply.error(&format!("ERR CONFIG SET of {name} is not possible within a transaction"));
-    } else if change.value_of(LIST_COMPRESS_DEPTH).is_some() {
+    } else if [LIST_COMPRESS_DEPTH, APPENDFSYNC].iter().any(|name| change.value_of(name).is_some()) {
         handle.tell_control(ControlRequest::Configure(change));
         reply.ok();
     } else {
         reply.error(NOT_IN_EXEC);
     }
-}
-
-/// Whether every acknowledged write is already synced.
-pub(crate) fn syncs_always(settings: &Settings) -> bool {
-    settings.appendonly && settings.appendfsync == AppendFsync::Always
 }

@@ -1,6 +1,6 @@
 //! The messages of relayed transactions and scripts. In an unsharded database they are collected, and join the queue of the database
-//! before the transaction lets go of it. So the queue has the order of the commits. With local reads, a script's messages in any other
-//! database take the same way, so that they can wait for the commit.
+//! before the transaction lets go of it. So the queue has the order of the commits. With local reads or `appendfsync always`, a
+//! script's messages in any other database take the same way, so that they can wait for the commit.
 
 use carousel_cluster::planted::{Bug, is_planted};
 use carousel_node::clients::pubsub::{Forward, Message, PublicationId};
@@ -44,6 +44,11 @@ impl ShardHandle {
     pub(crate) fn do_messages_await_commits(&self) -> bool {
         self.node.has_lease_holders(self.recent_ns()) && !is_planted(Bug::MessageOvertakesWrite)
     }
+
+    /// The same for a script's message, which may tell of its writes. Under `appendfsync always` nothing shows a write before it is durable.
+    fn do_script_messages_await_commits(&self) -> bool {
+        self.settings().syncs_every_write || self.do_messages_await_commits()
+    }
 }
 
 impl Context {
@@ -54,7 +59,7 @@ impl Context {
         let receivers = node.pubsub.receivers_in_cluster(message_of(&command), &map.unreachable);
         ReplyWriter::new(out, self.caller.version).integer(receivers as i64);
         let may_await_commit =
-            self.handle.settings().has_local_reads || self.handle.do_messages_await_commits();
+            self.handle.settings().has_local_reads || self.handle.do_script_messages_await_commits();
         let is_ordered = (command.database.lasting_home().is_some() || may_await_commit)
             && self.handle.has_other_members()
             && self.messages.bytes < COLLECTED_BYTES_MAX;
@@ -72,7 +77,7 @@ impl Context {
     /// As [`Self::finish`], and queues the collected messages.
     ///
     /// Messages with an `id` wait for the commit, because their client's node can send them again. A script's messages exist only here,
-    /// so they leave together with its record, unless replicas hold read leases.
+    /// so they leave together with its record, unless they [must wait](ShardHandle::do_script_messages_await_commits).
     pub(crate) fn finish_publishing(mut self, slot: SlotId, id: Option<PublicationId>) -> Ran {
         let Collected { commands, bytes } = std::mem::take(&mut self.messages);
         if commands.is_empty() {
@@ -86,7 +91,7 @@ impl Context {
             ToRouter::Publish(Publication { slot, id, commands, waits, done }),
         );
         let waits = self.finish();
-        let awaits_commit = id.is_some() || handle.do_messages_await_commits();
+        let awaits_commit = id.is_some() || handle.do_script_messages_await_commits();
         let _ = tell_waits.send(if awaits_commit { waits.clone() } else { Waits::new() });
         Ran::InSlot { waits, messages: Some(Underway { delivered, bytes }) }
     }

@@ -16,7 +16,6 @@ use futures::future::try_join_all;
 
 use super::message::{Call, Copies, Response};
 use super::{PAUSE_MAX, Router};
-use crate::execute::session::syncs_always;
 use crate::worker::{ShardGuard, ShardHandle, WrittenSlots, either};
 
 /// Paces the checks of a slot's replicas.
@@ -138,7 +137,7 @@ pub(super) async fn await_own_copies(
     if copies == Copies::SyncedPrimary {
         let settings = handle.node.settings();
         if wanted == 0 {
-            return Some(syncs_always(&settings).into());
+            return Some(handle.are_acknowledged_writes_synced().into());
         }
         return (settings.appendonly && handle.sync_log(handle.id).await.is_ok()).then_some(1);
     }

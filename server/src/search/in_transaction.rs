@@ -69,6 +69,7 @@ impl Context {
         let held = HeldSlot { slot, now_ms: transaction.now.unix_ms, is_in_script };
         // The indexes belong to the shard's own thread.
         let shard = handle.owner(slot);
+        transaction.act(shard, |core| core.transactions().see_whole_slot());
         if shard != handle.id {
             transaction.let_go_of_shard();
         }

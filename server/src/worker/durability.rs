@@ -10,10 +10,10 @@ use carousel_cluster::config::ClusterState;
 use carousel_cluster::controller::SealReply;
 use carousel_node::metrics::event;
 use carousel_protocol::{Epoch, SlotId};
-use carousel_settings::AppendFsync;
 use carousel_shard::slot::LinkId;
 use futures::channel::oneshot;
 
+use super::log_writer::LogWriter;
 use super::{Message, ShardGuard};
 
 /// A shard's iterations that are not released yet.
@@ -23,6 +23,8 @@ pub(super) struct Durability {
     deferred: Deferred,
     /// Replies to the current iteration's seals.
     seals: Vec<SealAnswer>,
+    /// Requests to be told when the current iteration is durable, regardless of `appendfsync`.
+    askers: Vec<oneshot::Sender<()>>,
     /// Seals that arrived before this process could report on its copies.
     early_seals: Vec<EarlySeal>,
 }
@@ -53,9 +55,10 @@ struct Unsynced {
 }
 
 impl Durability {
-    /// Forgets the seals of an iteration that could not be logged.
-    pub(super) fn drop_seals(&mut self) {
+    /// Forgets the seals and requests of an iteration that could not be logged.
+    pub(super) fn drop_requests(&mut self) {
         self.seals.clear();
+        self.askers.clear();
     }
 }
 
@@ -74,6 +77,12 @@ impl ShardGuard<'_> {
         self.handle.schedule_end(self.id);
     }
 
+    /// Replies once all changes so far are durable. Drops `reply` if the shard has no working log.
+    pub(super) fn make_durable(&mut self, reply: oneshot::Sender<()>) {
+        self.durability.askers.push(reply);
+        self.handle.schedule_end(self.id);
+    }
+
     /// Answers the seals that arrived before the process began.
     pub(super) fn seal_early_ones(&mut self) {
         for (epoch, slots, reply) in std::mem::take(&mut self.durability.early_seals) {
@@ -81,7 +90,7 @@ impl ShardGuard<'_> {
         }
     }
 
-    /// An iteration has been written to the log. If it needs a sync, the sync thread will tell the shard's thread.
+    /// An iteration has been written to the log. If it needs a sync, [`Self::release_durable`] follows later.
     pub(super) fn written(
         &mut self,
         iteration: u64,
@@ -89,14 +98,18 @@ impl ShardGuard<'_> {
         needs_sync: bool,
     ) {
         let handle = self.handle;
+        while let Some(reply) = self.durability.askers.pop() {
+            if let Some(log) = &mut self.log {
+                log.make_durable(reply);
+            }
+        }
         let is_alone = self.durability.unsynced.is_empty() && self.durability.seals.is_empty();
         if is_alone && !needs_sync && !self.core.turn.has_lost_log() && !self.waits_for_other_logs() {
             self.send_to_primaries(to_primaries);
             return self.release_iterations(iteration);
         }
-        let is_timed = needs_sync
-            && handle.settings().timing.spike_ms.is_some()
-            && handle.node.settings().appendfsync == AppendFsync::Always;
+        let is_timed =
+            needs_sync && handle.settings().timing.spike_ms.is_some() && handle.settings().syncs_every_write;
         let since_ns = is_timed.then(|| handle.now().mono_ns);
         let (seals, to_primaries) =
             (std::mem::take(&mut self.durability.seals), std::mem::take(to_primaries));
@@ -106,14 +119,18 @@ impl ShardGuard<'_> {
         }
     }
 
-    /// The log has been synced up to this iteration.
-    pub(super) fn synced(&mut self, iteration: u64) {
-        self.acknowledge(iteration);
-        self.handle.schedule_end(self.id);
+    /// Releases the iterations that have become durable. The end of an iteration must follow.
+    #[inline]
+    pub(super) fn release_durable(&mut self) {
+        if self.log.as_ref().is_some_and(LogWriter::has_waiting)
+            && let Some(iteration) = self.log.as_mut().and_then(LogWriter::take_durable)
+        {
+            self.acknowledge(iteration);
+        }
     }
 
     /// The log has all iterations up to this one, as durably as `appendfsync` requires.
-    fn acknowledge(&mut self, iteration: u64) {
+    pub(super) fn acknowledge(&mut self, iteration: u64) {
         if self.core.turn.has_lost_log() {
             // The failed log may be another shard's.
             return;

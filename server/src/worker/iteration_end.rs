@@ -4,6 +4,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use carousel_admin::control_request::ToControl;
@@ -13,7 +14,7 @@ use carousel_node::metrics::event;
 use carousel_protocol::ShardId;
 use carousel_runtime::{LocalNotify, current};
 use carousel_shard::TurnOutput;
-use carousel_wal::{AppendError, set_aside};
+use carousel_wal::{AppendError, DiskStorage, Journal, set_aside};
 
 use super::log_writer::LogWriter;
 use super::{Message, ShardGuard, ShardHandle};
@@ -34,6 +35,8 @@ pub(super) struct IterationEnd {
     lanes: RefCell<Vec<ShardId>>,
     /// The shards that may have committed writes.
     committed: RefCell<Vec<ShardId>>,
+    /// The journal, if this thread has added to its open batch.
+    journal: Cell<Option<Arc<Journal<DiskStorage>>>>,
     /// The empty lists for the next iteration's output.
     output: Cell<Option<Box<TurnOutput>>>,
     /// See [`REQUEST_BYTES_MAX`].
@@ -106,6 +109,10 @@ impl ShardHandle {
         for lane in due.lanes.borrow_mut().drain(..) {
             self.flush_lane(lane);
         }
+        // Last, so that all shards share a batch, and the replicas, whose way is longer, get their records first.
+        if let Some(journal) = due.journal.take() {
+            journal.submit();
+        }
         has_more
     }
 
@@ -141,6 +148,7 @@ impl ShardGuard<'_> {
     /// Sends and logs the iteration's records. The mutex keeps the iterations in order. Returns whether more work is ready.
     fn end_iteration(&mut self) -> bool {
         let handle = self.handle;
+        self.release_durable();
         let mut output = handle.iteration_end.output.take().unwrap_or_default();
         self.core.end_turn_into(&mut output);
         self.send_to_replicas();
@@ -158,7 +166,7 @@ impl ShardGuard<'_> {
             // A failed write is never acknowledged, to a client or to a primary.
             Err(error) => {
                 output.to_primaries.clear();
-                self.durability.drop_seals();
+                self.durability.drop_requests();
                 self.log_failed(&error);
             }
         }
@@ -171,6 +179,7 @@ impl ShardGuard<'_> {
     /// Appends an iteration's records to the log. Returns whether they must wait for a sync.
     fn write_log(&mut self, output: &mut TurnOutput) -> Result<bool, AppendError> {
         let handle = self.handle;
+        let id = self.id;
         let mut appended = Ok(false);
         if output.log.is_empty() && !output.needs_sync && self.log.as_ref().is_none_or(LogWriter::is_settled)
         {
@@ -185,6 +194,9 @@ impl ShardGuard<'_> {
             let before = log.records_to_replay();
             appended = handle
                 .watch_time(event::AOF_WRITE, || log.append(&output.log, output.turn, output.needs_sync));
+            if matches!(appended, Ok(true)) && !output.log.is_empty() {
+                handle.iteration_end.journal.set(log.await_journal(handle.thread_for_commits(id)).cloned());
+            }
             let records = log.records_to_replay() - before;
             handle.metrics.log_writes.add((records > 0).into());
             handle.metrics.log_write_records.add(records);

@@ -4,18 +4,19 @@
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU16, Ordering};
 
 use bytes::Bytes;
 use carousel_node::limits::{LOG_NOTES_BYTES, LOG_REMOVALS_BYTES, LOG_START_BYTES};
-use carousel_protocol::Incarnation;
+use carousel_protocol::{Incarnation, ShardId};
 use carousel_wal::background::Share;
 use carousel_wal::extent::CheckpointExtent;
 use carousel_wal::segment::SEGMENT_BYTES;
 use carousel_wal::storage::Storage;
 use carousel_wal::storage::space::Ballast;
 use carousel_wal::{
-    AppendError, CheckpointEnd, CheckpointHeader, CloseError, Cut, DiskStorage, Log, LogPosition, LogReport,
-    LogSync, Progress, SyncError, SyncPolicy, Syncer, append_clean_stop, append_start, background,
+    AppendError, CheckpointEnd, CheckpointHeader, CloseError, Cut, DiskStorage, Journal, Log, LogPosition,
+    LogReport, LogSync, Progress, SyncError, SyncPolicy, Syncer, append_clean_stop, append_start, background,
 };
 use futures::channel::oneshot;
 
@@ -57,10 +58,12 @@ pub struct LogWriter<S: Storage = DiskStorage> {
     log: Log<S>,
     /// Dropped before the log: it syncs the log's files.
     _syncer: Syncer,
-    /// Iterations that are not durable yet, each with the position that must be synced first.
+    /// Iterations that are not durable yet, each with the position that must be durable first.
     waiting: VecDeque<(LogPosition, u64)>,
-    /// Requests to be told when a position is synced, regardless of `appendfsync`.
+    /// Requests to be told when a position is durable, regardless of `appendfsync`.
     askers: Vec<(LogPosition, oneshot::Sender<()>)>,
+    /// See [`Self::await_journal`].
+    last_thread: Arc<AtomicU16>,
     /// Records that wait for disk space, in order.
     backlog: Vec<u8>,
     /// The smallest refused reservation. Cleared once that many bytes fit again.
@@ -89,7 +92,7 @@ pub struct LogWriter<S: Storage = DiskStorage> {
 
 impl<S: Storage> LogWriter<S> {
     /// Wraps an open log. `read` reports what the log contained. The sync thread calls `on_sync` whenever a position is
-    /// durable, and once if syncing fails permanently.
+    /// synced, and once if syncing fails permanently.
     ///
     /// # Errors
     /// The thread cannot be started.
@@ -100,6 +103,7 @@ impl<S: Storage> LogWriter<S> {
         on_sync: impl Fn(Result<LogPosition, SyncError>) + Send + 'static,
     ) -> std::io::Result<Self> {
         let syncer = log.start_syncer(policy, on_sync)?;
+        let last_thread = Arc::new(AtomicU16::new(log.identity().shard.0));
         let replay_from = LogPosition(log.position().0.saturating_sub(read.log_bytes));
         Ok(Self {
             ballast: Ballast::where_needed(log.dir(), BALLAST_BYTES),
@@ -108,6 +112,7 @@ impl<S: Storage> LogWriter<S> {
             _syncer: syncer,
             waiting: VecDeque::new(),
             askers: Vec::new(),
+            last_thread,
             backlog: Vec::new(),
             refused_bytes: None,
             failed: None,
@@ -120,6 +125,19 @@ impl<S: Storage> LogWriter<S> {
             checkpoint_from: None,
             leave_free: 0,
         })
+    }
+
+    /// Sets what the journal calls when it has made writes of this log durable. The argument is the thread of the last
+    /// [`Self::await_journal`].
+    pub(super) fn on_journaled(&self, call: impl Fn(ShardId) + Send + Sync + 'static) {
+        let thread = self.last_thread.clone();
+        self.log.progress().on_journaled(move || call(ShardId(thread.load(Ordering::Relaxed))));
+    }
+
+    /// Names the thread that is to hear of the journal's progress. Returns the journal, which the caller must submit.
+    pub(super) fn await_journal(&self, thread: ShardId) -> Option<&Arc<Journal<S>>> {
+        self.last_thread.store(thread.0, Ordering::Relaxed);
+        self.log.journal()
     }
 
     /// The position of the next record, counting records that wait for disk space.
@@ -248,7 +266,7 @@ impl<S: Storage> LogWriter<S> {
         self.checkpoint_bytes
     }
 
-    /// Writes an iteration's records. Returns true if the iteration must wait for [`Self::synced`], and false if it is
+    /// Writes an iteration's records. Returns true if the iteration must wait for [`Self::take_durable`], and false if it is
     /// durable enough now. With `promise` it waits for `fdatasync` regardless of `appendfsync`.
     ///
     /// # Errors
@@ -265,7 +283,7 @@ impl<S: Storage> LogWriter<S> {
             Some(LogPosition(u64::MAX))
         } else if self.is_to_be_synced(records, promise) {
             let end = self.log.position();
-            self.log.progress().request(end);
+            self.log.progress().request_durable(end);
             Some(end)
         } else {
             earlier // never before an earlier iteration
@@ -283,12 +301,12 @@ impl<S: Storage> LogWriter<S> {
         self.failed.is_none() && self.backlog.is_empty() && self.waiting.is_empty()
     }
 
-    /// A promise may add nothing to a log that is already synced. It must not wait then, because no sync would follow.
+    /// A promise may add nothing to a log that is already durable. It must not wait then, because no sync would follow.
     fn is_to_be_synced(&self, records: &[Bytes], promise: bool) -> bool {
         let progress = self.log.progress();
         let is_next = || progress.policy() == SyncPolicy::Always || progress.is_behind();
         let wanted = promise || (!records.is_empty() && is_next());
-        wanted && self.log.position() > progress.synced()
+        wanted && self.log.position() > progress.durable()
     }
 
     fn write(&mut self, records: &[Bytes]) -> Result<(), AppendError> {
@@ -359,7 +377,7 @@ impl<S: Storage> LogWriter<S> {
             return Ok(());
         }
         let end = self.log.position();
-        self.log.progress().request(end);
+        self.log.progress().request_sync(end);
         for waiting in &mut self.waiting {
             waiting.0 = waiting.0.min(end);
         }
@@ -435,8 +453,15 @@ impl<S: Storage> LogWriter<S> {
         self.refused_bytes.is_some()
     }
 
-    /// Notes that the log is durable up to `position`. Returns the last iteration that this releases, if any.
-    pub fn synced(&mut self, position: LogPosition) -> Option<u64> {
+    /// Whether anything waits for [`Self::take_durable`].
+    #[inline]
+    pub(super) fn has_waiting(&self) -> bool {
+        !self.waiting.is_empty() || !self.askers.is_empty()
+    }
+
+    /// Catches up with the log's durable position. Returns the last iteration that this releases, if any.
+    pub fn take_durable(&mut self) -> Option<u64> {
+        let position = self.log.progress().durable();
         for (_, asker) in self.askers.extract_if(.., |asker| asker.0 <= position) {
             let _ = asker.send(());
         }
@@ -447,19 +472,18 @@ impl<S: Storage> LogWriter<S> {
         last
     }
 
-    /// Requests a sync of everything written, and replies when it is done. Drops `reply` if the log has failed or has a
-    /// backlog.
-    pub(crate) fn sync_soon(&mut self, reply: oneshot::Sender<()>) {
+    /// Replies when the log is durable as far as it is written. Drops `reply` if the log has failed or has a backlog.
+    pub(crate) fn make_durable(&mut self, reply: oneshot::Sender<()>) {
         let end = self.log.position();
         let progress = self.log.progress();
         if self.failed.is_some() || !self.backlog.is_empty() {
             return;
         }
-        if progress.synced() >= end {
+        if progress.durable() >= end {
             let _ = reply.send(());
             return;
         }
-        progress.request(end);
+        progress.request_durable(end);
         self.askers.push((end, reply));
     }
 
@@ -562,7 +586,7 @@ impl<S: Storage> LogWriter<S> {
 mod tests {
     use std::sync::mpsc;
 
-    use carousel_protocol::{Epoch, NodeId, Seq, ShardId, SlotId};
+    use carousel_protocol::{Epoch, NodeId, Seq, SlotId};
     use carousel_wal::recover::open_log;
     use carousel_wal::storage::memory::{Faults, MemoryStorage};
     use carousel_wal::{LastEnd, LogIdentity, LogOptions, RecordHeader, RecordKind, append_record};
@@ -638,7 +662,9 @@ mod tests {
         turn += 1;
         assert!(writer.append(&[record(1)], turn, false).unwrap(), "it has had it");
         storage.change_faults(|faults| faults.hold_syncs = false);
-        while writer.synced(synced.recv().unwrap()) != Some(turn) {}
+        while writer.take_durable() != Some(turn) {
+            synced.recv().unwrap();
+        }
         assert!(!writer.append(&[record(1)], turn + 1, false).unwrap(), "it has caught up");
         assert!(writer.log.progress().delayed_syncs() > 0);
     }
@@ -731,7 +757,7 @@ mod tests {
         let cut = writer.cut(writer.end_checkpoint(extent), 0, 0);
         assert_eq!(cut.run().unwrap(), 1);
         // The sync thread takes a few bytes of the disk for its mark.
-        writer.log.progress().request(from);
+        writer.log.progress().request_sync(from);
         while synced.recv().unwrap() < from {}
         // A checkpoint that fails is tried again and again, and takes nothing more each time.
         let left = storage.room(Path::new(DIR)).unwrap();

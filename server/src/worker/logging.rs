@@ -20,9 +20,12 @@ impl ShardHandle {
     pub(super) fn log_writer_on(&self, (log, report): OpenLog) -> std::io::Result<LogWriter> {
         let to_self = self.mailboxes[self.id.index()].clone();
         let policy = carousel_settings::sync_policy(self.node.settings().appendfsync);
-        LogWriter::new(log, &report, policy, move |synced| {
-            to_self.send(Message::Control(ToShard::Synced(synced)))
-        })
+        let on_sync = move |synced| to_self.send(Message::Control(ToShard::Synced(synced)));
+        let writer = LogWriter::new(log, &report, policy, on_sync)?;
+        let shard = self.id;
+        let mailboxes = self.mailboxes.clone();
+        writer.on_journaled(move |thread| mailboxes[thread.index()].send(Message::Journaled(shard)));
+        Ok(writer)
     }
 
     /// Starts writing to an empty log. A checkpoint must save the existing data.
@@ -126,7 +129,8 @@ impl ShardGuard<'_> {
         let closed =
             self.replace_log(None).map_or(Ok(()), |log| log.close(&rest.log, self.incarnation).map(drop));
         // Release the replies that waited for the log.
-        self.synced(rest.turn);
+        self.acknowledge(rest.turn);
+        self.handle.schedule_end(self.id);
         closed
     }
 

@@ -34,6 +34,7 @@ pub(crate) async fn run(handle: Rc<ShardHandle>, mut mailbox: Mailbox<Message>, 
                 Message::Client(arrival) => serve(*arrival),
                 Message::Work(work) => work(&handle),
                 Message::Deferred(lane) => handle.release_soon(lane),
+                Message::Journaled(shard) => handle.schedule_end(shard),
                 Message::News => handle.take_news_of_others(),
                 Message::Control(ToShard::Stop(done)) => {
                     let _ = done.send(handle.stop());
@@ -156,11 +157,9 @@ impl ShardHandle {
                 self.enter_own().core.control().release(token);
                 let _ = reply.send(());
             }
-            ToShard::Synced(Ok(position)) => {
-                let mut shard = self.enter_own();
-                if let Some(iteration) = shard.log.as_mut().and_then(|log| log.synced(position)) {
-                    shard.synced(iteration);
-                }
+            ToShard::Synced(Ok(_)) => {
+                self.enter_own().release_durable();
+                self.touch();
             }
             ToShard::Synced(Err(error)) => {
                 let mut shard = self.enter_own();
@@ -182,9 +181,9 @@ impl ShardHandle {
                 let _ = reply.send(logged);
             }
             ToShard::Sync(reply) => {
-                if let Some(log) = &mut self.enter_own().log {
-                    log.sync_soon(reply);
-                }
+                // A change to `appendfsync always` is complete when all shards have answered this.
+                self.refresh_settings();
+                self.enter_own().make_durable(reply);
             }
             ToShard::StandStill(duration) => std::thread::sleep(duration),
             ToShard::Stop(_) | ToShard::Client { .. } => unreachable!("handled by the mailbox loop"),

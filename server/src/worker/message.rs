@@ -19,6 +19,8 @@ pub enum Message {
     Link(carousel_lane::Link),
     /// For the reader of this shard's lane: the shard has deferred frames.
     Deferred(carousel_protocol::ShardId),
+    /// The journal has made writes to this shard's log durable.
+    Journaled(carousel_protocol::ShardId),
     /// It may be this thread's turn to run scripts.
     ScriptTurn,
     /// A connection from another thread.

@@ -339,6 +339,12 @@ impl ShardHandle {
         self.waiting.borrow_mut().drain(..).for_each(Waker::wake);
     }
 
+    /// Whether this node's own disk has every write that was acknowledged here. In a cluster, replicas can commit one without it.
+    pub(crate) fn are_acknowledged_writes_synced(&self) -> bool {
+        self.node.settings().syncs_every_write()
+            && (!self.has_other_members() || self.node.are_logs_durable())
+    }
+
     /// Asks all shards to sync their logs.
     pub(crate) fn sync_all(&self) -> Vec<oneshot::Receiver<()>> {
         (0..self.shard_count).map(|shard| self.sync_log(ShardId(shard))).collect()

@@ -31,6 +31,7 @@ pub(crate) struct CachedSettings {
     pub(super) has_soft_output_limit: bool,
     pub(crate) has_password: bool,
     pub(crate) has_local_reads: bool,
+    pub(crate) syncs_every_write: bool,
     pub(super) has_memory_limit: bool,
     pub(super) is_cross_slot_strict: bool,
 }
@@ -53,6 +54,7 @@ impl CachedSettings {
             has_soft_output_limit: output_limit.has_soft(),
             has_password: settings.password().is_some(),
             has_local_reads: settings.local_reads,
+            syncs_every_write: settings.syncs_every_write(),
             has_memory_limit: settings.maxmemory > 0,
             is_cross_slot_strict: settings.cross_slot == CrossSlot::Strict,
         }

@@ -47,6 +47,11 @@ TROUBLE = {
         'carousel_commit_wait_seconds_bucket,le="0.25"': "0+90x40",
         'carousel_commit_wait_seconds_bucket,le="+Inf"': "0+100x40",
     },
+    "CarouselDiskSlow": {
+        'carousel_disk_sync_seconds_bucket,le="0.025"': "0+10x40",
+        'carousel_disk_sync_seconds_bucket,le="0.25"': "0+100x40",
+        'carousel_disk_sync_seconds_bucket,le="+Inf"': "0+100x40",
+    },
     "CarouselMoveStuck": {"carousel_move_slots_remaining": "7x40"},
     "CarouselMemoryNearlyFull": {
         "redis_memory_used_dataset_bytes": "95x40",

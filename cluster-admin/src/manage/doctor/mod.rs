@@ -146,6 +146,10 @@ fn check_notes(notes: &[String], codes: &[NoteCode], report: &mut Report) {
                     "Start or remove the nodes that are down, and run 'cluster-admin rebalance --wait'.";
                 report.problem(Kind::Health, [], note, cure);
             }
+            Some(NoteCode::SlowDisk) => {
+                let cure = "Move other programs off that disk, raise its limits, or replace it.";
+                report.problem(Kind::Disk, [], note, cure);
+            }
             _ => report.notes.push(note.clone()),
         }
     }

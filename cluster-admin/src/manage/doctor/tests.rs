@@ -5,7 +5,7 @@ use super::*;
 
 const INFO: &str = "carousel_version:0.3.0 carousel_shards:2 total_system_memory:2000000000 maxmemory:1000000000 \
                     maxmemory_for_data:900000000 used_memory_dataset:100000000 carousel_disk_free_bytes:4000000000";
-const SETTINGS: &str = "appendonly=yes appendfsync=everysec maxmemory-policy=noeviction bind=10.0.0.1 port=6379 protected-mode=no \
+const SETTINGS: &str = "appendonly=yes appendfsync=always maxmemory-policy=noeviction bind=10.0.0.1 port=6379 protected-mode=no \
                         requirepass=first-secret dir=/a busy-reply-threshold=1 lua-time-limit=1";
 
 /// A node without problems, except for `changes`: `field:value` for `INFO`, and `name=value` for a setting.
@@ -147,6 +147,10 @@ fn a_note_of_status_is_judged_by_its_code_whatever_its_words() {
     let problems: Vec<_> = report.problems.iter().map(|problem| (problem.kind, &*problem.message)).collect();
     assert_eq!(problems, [(Kind::Password, "first"), (Kind::Health, "second")]);
     assert_eq!(report.notes, notes[2..]);
+
+    let mut report = Report::default();
+    check_notes(&notes[..1], &[NoteCode::SlowDisk], &mut report);
+    assert_eq!(report.problems[0].kind, Kind::Disk);
 
     let mut report = Report::default();
     check_notes(&notes, &[], &mut report);

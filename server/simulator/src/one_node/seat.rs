@@ -1,4 +1,4 @@
-//! A shard with its log, as `worker` and `worker::journal` drive it.
+//! A shard with its log, as `worker` and `worker::log_writer` drive it.
 
 use carousel_shard::Shard;
 use carousel_wal::storage::memory::MemoryStorage;

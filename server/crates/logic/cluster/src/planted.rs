@@ -136,6 +136,18 @@ pub enum Bug {
     MessageOvertakesWrite,
     /// An invalidation of a prefix leaves before the holders of read leases have its write.
     InvalidationOvertakesWrite,
+    /// A batch of the journal counts before it is on the disk.
+    AckBeforeBatch,
+    /// A batch of the journal counts, with all earlier ones, although one of those is still being written.
+    BatchOvertakesEarlier,
+    /// The journal's space is used again before the logs are synced.
+    RingFreedBeforeSync,
+    /// A write in the journal counts before an earlier one that has skipped the journal.
+    SmallWriteOvertakesLarge,
+    /// A start leaves the last run's journal, so a later start applies it again.
+    JournalOutlivesReplay,
+    /// A start does not copy the journal into the logs.
+    JournalNotReplayed,
 }
 
 #[cfg(feature = "planted")]

@@ -55,20 +55,35 @@ pub enum Choice {
 ///
 /// Reports of nodes outside the set do not count. The choice never depends on the order of `reports`.
 pub fn choose(set: &[NodeId], write_quorum: u8, reports: &[Report]) -> Choice {
-    let reports: Vec<_> = set.iter().filter_map(|node| reports.iter().find(|r| r.node == *node)).collect();
-    let whole = reports.iter().filter(|report| report.whole).count();
+    let reports: Vec<_> = reports.iter().filter(|report| set.contains(&report.node)).copied().collect();
+    let whole: Vec<_> = reports.iter().filter(|report| report.whole).copied().collect();
     let needed = seal_reports(set.len(), write_quorum);
-    let enough = whole >= needed;
-    let undamaged = reports.iter().filter(|report| report.whole || report.gap != Gap::Damage).count();
-    let are_all_synced = reports.iter().all(|report| report.whole || report.gap == Gap::Unlikely);
-    if !enough && (reports.len() < set.len() || undamaged < needed) {
-        return Choice::Wait { whole, needed };
+    let best_of = |reports| most_advanced(set, reports).expect("a set has at least one member");
+    // A prefix counts for nothing while whole copies suffice.
+    if whole.len() >= needed {
+        return Choice::Successor { node: best_of(&whole), loss_possible: false };
     }
-    // A prefix counts for nothing while whole copies suffice; if not even all members do, the highest prefix is all there is.
-    let candidates: Vec<Report> =
-        reports.into_iter().filter(|report| !enough || report.whole).copied().collect();
-    let node = most_advanced(set, &candidates).expect("a set has at least one member");
-    Choice::Successor { node, loss_possible: !enough && !are_all_synced }
+    let has_reported = |node: &NodeId| reports.iter().any(|report| report.node == *node);
+    let undamaged = reports.iter().filter(|report| report.whole || report.gap != Gap::Damage).count();
+    if !set.iter().all(has_reported) || undamaged < needed {
+        return Choice::Wait { whole: whole.len(), needed };
+    }
+    match choose_among_synced(set, write_quorum, &reports) {
+        Some(node) => Choice::Successor { node, loss_possible: false },
+        // The highest prefix is all there is.
+        None => Choice::Successor { node: best_of(&reports), loss_possible: true },
+    }
+}
+
+/// The most advanced of N - W + 1 copies that are whole, or had synced every write when they lost power.
+///
+/// It has every committed record, unless one of those disks was rolled back. A further report could make up for that, so a recovery
+/// first waits for the other members.
+pub(crate) fn choose_among_synced(set: &[NodeId], write_quorum: u8, reports: &[Report]) -> Option<NodeId> {
+    let is_synced = |report: &&Report| report.whole || report.gap == Gap::Unlikely;
+    let synced: Vec<_> =
+        reports.iter().filter(|report| set.contains(&report.node)).filter(is_synced).copied().collect();
+    most_advanced(set, &synced).filter(|_| synced.len() >= seal_reports(set.len(), write_quorum))
 }
 
 /// Whether the node's copy certainly has every committed record: it is the most advanced of N - W + 1 whole ones.
@@ -109,7 +124,9 @@ mod tests {
         };
         let third = |loss_possible| Choice::Successor { node: node(3), loss_possible };
         assert_eq!(choice(&[Unlikely; 3]), third(false));
-        assert_eq!(choice(&[Unlikely, Recent, Unlikely]), third(true));
+        assert_eq!(choice(&[Unlikely, Recent, Unlikely]), third(false));
+        assert_eq!(choice(&[Damage, Unlikely, Unlikely]), third(false));
+        assert_eq!(choice(&[Unlikely, Recent, Recent]), third(true));
         assert_eq!(choice(&[Damage, Recent, Recent]), third(true));
         assert_eq!(choice(&[Unlikely; 2]), Choice::Wait { whole: 0, needed: 2 });
         assert_eq!(choice(&[Damage, Damage, Recent]), Choice::Wait { whole: 0, needed: 2 });

@@ -41,8 +41,12 @@ impl Shard {
         mut wait: impl FnMut(CommitWait),
     ) -> Result<(), Refusal> {
         if scope == Scope::Slot && consistency.is_plain() {
-            let hold = self.execute(now, request, out, reserve_log);
-            return hold.map(|hold| wait(self.slots.wait_of_read(request, hold)));
+            let seq_before =
+                request.spec.flags.contains(Flags::WRITE).then(|| self.slot(request.slot).last_seq);
+            let hold = self.execute(now, request, out, reserve_log)?;
+            let has_written = seq_before.is_some_and(|seq| seq != self.slot(request.slot).last_seq);
+            wait(if has_written { hold } else { self.slots.wait_of_read(request, hold) });
+            return Ok(());
         }
         let reserve_log: &ReserveLog<'_> = &reserve_log;
         let waits = match scope {
@@ -411,6 +415,9 @@ impl Shard {
         }
         self.tables.set_read_only(false);
         self.confirm_without_lease(seen);
+        if self.is_collecting {
+            self.seen_inline.add(&self.slots, request);
+        }
         if !self.effects.is_empty() {
             if let Some(ticket) = ticket {
                 self.receipts.finish_receipt(&mut self.effects, request.slot, ticket, &out[start..]);

@@ -9,10 +9,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
+use carousel_cluster::planted::planted_limit;
 use carousel_protocol::{Incarnation, NodeId, ShardId};
 
 use crate::facts::Facts;
+use crate::journal::{self, JOURNAL_BYTES, Journal, JournalOptions};
 use crate::log::{Log, LogOptions};
 use crate::record::{LogPosition, RecordKind};
 use crate::recover::{
@@ -23,12 +26,14 @@ use crate::run::{RunRecord, RunState};
 use crate::segment::{
     FIRST_BEHIND_CHECKPOINT, FIRST_SEGMENT, LogIdentity, SEGMENT_BYTES, SegmentHeader, segment_number,
 };
-use crate::storage::{Storage, is_full, replace_file};
-use crate::sync::SyncError;
+use crate::storage::{Storage, is_full, parent_of, replace_file};
+use crate::sync::{SyncError, SyncTimer};
 use crate::transactions::{LogNotes, Note, Void};
 
 /// The version of the directory's layout that this build writes. It also reads the earlier ones.
-pub(crate) const DATA_DIR_VERSION: u32 = 2;
+pub(crate) const DATA_DIR_VERSION: u32 = 3;
+/// The version before the journal. A member keeps it while it may go back to the last release.
+const VERSION_WITHOUT_JOURNAL: u32 = 2;
 
 const LOCK_FILE: &str = "carousel.lock";
 const VERSION_FILE: &str = "VERSION";
@@ -38,6 +43,7 @@ pub(super) const RUN_FILE: &str = "run";
 const REGISTRATION_FILE: &str = "registration";
 const CONFIG_DIR: &str = "config";
 const GENERATION_PREFIX: &str = "log-";
+const SHARD_PREFIX: &str = "shard-";
 
 /// Why a data directory cannot be used. Each is one line that says what to do.
 #[derive(Debug, thiserror::Error)]
@@ -213,6 +219,8 @@ pub struct DataDir<S: Storage> {
     run: Option<RunRecord>,
     /// See [`RunRecord::is_synced`].
     is_synced: bool,
+    /// The directory has [`DATA_DIR_VERSION`], so its logs may use a journal.
+    is_current: Arc<AtomicBool>,
 }
 
 impl<S: Storage> DataDir<S> {
@@ -233,7 +241,7 @@ impl<S: Storage> DataDir<S> {
             return Err(DataDirError::InUse { path: path.to_owned(), pid });
         };
         // The version comes first, so that whatever else is there was written by a version that is known.
-        check_version(&storage, path)?;
+        let version = check_version(&storage, path)?;
         restrict_own_files(&storage, path).map_err(io_error)?;
 
         let run = read(&storage, &path.join(RUN_FILE)).map_err(io_error)?;
@@ -292,9 +300,38 @@ impl<S: Storage> DataDir<S> {
             mount_id,
             run: None,
             is_synced: false,
+            is_current: Arc::new(AtomicBool::new(version == DATA_DIR_VERSION)),
         };
         dir.remove_generations_but(&[layout.generation]).map_err(|error| dir.io_error(error))?;
         Ok(dir)
+    }
+
+    /// Gives the directory the format of this build, which older ones refuse. Only then is a journal used.
+    pub fn raise_version(&self) -> Result<(), DataDirError> {
+        if !self.is_current.load(Ordering::Acquire) {
+            write_version(&self.storage, &self.path, DATA_DIR_VERSION)
+                .map_err(|error| self.io_error(error))?;
+            self.is_current.store(true, Ordering::Release);
+        }
+        Ok(())
+    }
+
+    /// Copies the last run's journal into its logs, and removes it. Call it before any log is read.
+    pub fn replay_journal(&self) -> Result<(), RecoverError> {
+        journal::replay(&self.storage, &self.logs_dir())
+    }
+
+    /// Gives the logs of one generation, in the order of their shards, a journal. `timer` gets the syncs of all of them.
+    pub fn attach_journal(&self, logs: &mut [&mut Log<S>], timer: SyncTimer) {
+        let Some(first) = logs.first() else { return };
+        let options = JournalOptions {
+            storage: self.storage.clone(),
+            dir: parent_of(first.dir()).to_owned(),
+            bytes: planted_limit("CAROUSEL_PLANTED_JOURNAL_BYTES", JOURNAL_BYTES),
+            is_allowed: self.is_current.clone(),
+            timer,
+        };
+        Journal::attach(options, logs);
     }
 
     /// Whether the last process has crashed without a reboot, and nothing shows whether its volume has stayed mounted.
@@ -550,6 +587,8 @@ impl<S: Storage> DataDir<S> {
         if self.run.is_none() {
             return Ok(());
         }
+        // If it stays, the next start copies what the logs have anyway.
+        let _ = journal::remove(&self.storage, &self.logs_dir());
         let generation = self.layout.generation;
         self.change_run(|run| {
             if run.state == RunState::Running {
@@ -628,7 +667,7 @@ impl<S: Storage> DataDir<S> {
     }
 
     fn shard_dir(&self, generation: u64, shard: ShardId) -> PathBuf {
-        self.generation_dir(generation).join(format!("shard-{:03}", shard.0))
+        shard_dir(&self.generation_dir(generation), shard)
     }
 
     fn io_error(&self, error: io::Error) -> DataDirError {
@@ -745,6 +784,17 @@ impl<S: Storage> Rewrite<S> {
     }
 }
 
+/// The directory of a shard's log, within that of a generation.
+pub(crate) fn shard_dir(generation_dir: &Path, shard: ShardId) -> PathBuf {
+    generation_dir.join(format!("{SHARD_PREFIX}{:03}", shard.0))
+}
+
+/// The directories of the logs of a generation.
+fn shard_dirs<S: Storage>(storage: &S, generation_dir: &Path) -> io::Result<Vec<PathBuf>> {
+    let names = storage.list(generation_dir)?.into_iter().filter(|name| name.starts_with(SHARD_PREFIX));
+    Ok(names.map(|name| generation_dir.join(name)).collect())
+}
+
 /// The generation whose logs are in the directory of that name.
 fn generation_of(name: &str) -> Option<u64> {
     name.strip_prefix(GENERATION_PREFIX)?.parse().ok()
@@ -777,7 +827,7 @@ fn find_layout<S: Storage>(
     }
     let only = match &logs[..] {
         [name] => {
-            let shards = storage.list(&path.join(name)).map_err(io_error)?.len() as u16;
+            let shards = shard_dirs(storage, &path.join(name)).map_err(io_error)?.len() as u16;
             generation_of(name).map(|generation| Layout { generation, shards })
         }
         _ => None,
@@ -788,8 +838,7 @@ fn find_layout<S: Storage>(
 /// The node that the logs in a directory are of, as the first says that can be read.
 fn node_in_logs<S: Storage>(storage: &S, path: &Path) -> io::Result<Option<NodeId>> {
     for logs in storage.list(path)?.iter().filter(|name| generation_of(name).is_some()) {
-        for shard in storage.list(&path.join(logs))? {
-            let dir = path.join(logs).join(shard);
+        for dir in shard_dirs(storage, &path.join(logs))? {
             for file in storage.list(&dir)?.iter().filter(|name| segment_number(name).is_some()) {
                 if let Ok(header) = SegmentHeader::decode(&storage.map(&dir.join(file))?) {
                     return Ok(Some(header.identity.node));
@@ -807,16 +856,25 @@ fn has_more_than_identity(names: &[String]) -> bool {
     })
 }
 
-fn check_version<S: Storage>(storage: &S, path: &Path) -> Result<(), DataDirError> {
+fn version_text(version: u32) -> String {
+    format!("carousel {version}\n")
+}
+
+fn write_version<S: Storage>(storage: &S, path: &Path, version: u32) -> io::Result<u32> {
+    replace_file(storage, &path.join(VERSION_FILE), version_text(version).as_bytes()).map(|()| version)
+}
+
+/// Returns the version that the directory has afterwards.
+fn check_version<S: Storage>(storage: &S, path: &Path) -> Result<u32, DataDirError> {
     let io_error = |error| DataDirError::Io { path: path.to_owned(), error };
-    let version = path.join(VERSION_FILE);
-    let expected = format!("carousel {DATA_DIR_VERSION}\n");
-    match read(storage, &version).map_err(io_error)? {
-        Some(content) if content == expected.as_bytes() => Ok(()),
+    let is = |content: &[u8], version| content == version_text(version).as_bytes();
+    match read(storage, &path.join(VERSION_FILE)).map_err(io_error)? {
+        Some(content) if is(&content, DATA_DIR_VERSION) => Ok(DATA_DIR_VERSION),
+        Some(content) if is(&content, VERSION_WITHOUT_JOURNAL) => Ok(VERSION_WITHOUT_JOURNAL),
         // Format 2 only adds entries and fields to the config group's database, which reads both. From now on the older
         // version must refuse the directory.
-        Some(content) if content == b"carousel 1\n" => {
-            replace_file(storage, &version, expected.as_bytes()).map_err(io_error)
+        Some(content) if is(&content, 1) => {
+            write_version(storage, path, VERSION_WITHOUT_JOURNAL).map_err(io_error)
         }
         Some(content) => {
             let text = String::from_utf8_lossy(&content);
@@ -837,7 +895,7 @@ fn check_version<S: Storage>(storage: &S, path: &Path) -> Result<(), DataDirErro
             }
             // (Again, for a start that died before it had.)
             sync_parent(storage, path).map_err(io_error)?;
-            replace_file(storage, &version, expected.as_bytes()).map_err(io_error)
+            write_version(storage, path, DATA_DIR_VERSION).map_err(io_error)
         }
     }
 }

@@ -3,6 +3,7 @@
 //! - [`record`]: the codec of records, also used on the links between shards (pure)
 //! - [`segment`]: the layout of a log's files (pure)
 //! - `log`: appending to a log; `sync`: making it durable; [`recover`]: reading it at start
+//! - `journal`: making the writes to all logs durable together
 //! - [`slot_read`]: one slot's records, from a log in use
 //! - `spare`: its next segment, made ahead
 //! - [`transactions`]: which transactions a restart finds complete (pure)
@@ -12,8 +13,8 @@
 //! - `stream`: a long file, written once
 //! - [`storage`]: the file operations all this is made of, on disk and, for tests, in memory
 //!
-//! The order of a start: [`DataDir::open`]; for each log [`ShardLog::open`] or, where the number of shards changed,
-//! [`ShardLog::read`] and a [`Rewrite`]; register with the config
+//! The order of a start: [`DataDir::open`]; [`DataDir::replay_journal`]; for each log [`ShardLog::open`] or, where the number of shards changed,
+//! [`ShardLog::read`] and a [`Rewrite`]; [`DataDir::attach_journal`]; register with the config
 //! group; [`wholeness`]; [`append_start`] to every log and sync; [`DataDir::begin_run`]; serve. The order of a stop: [`Log::close`] with
 //! [`append_clean_stop`] for every log, then [`DataDir::end_run`].
 
@@ -28,10 +29,13 @@ mod checkpoint;
 #[allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "it uses the disk")]
 pub mod damaged;
 mod data_dir;
+mod durable_prefix;
 pub mod extent;
 mod facts;
 #[allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "it uses the disk")]
 pub mod hash_seed;
+#[allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "it runs the threads that write it")]
+mod journal;
 mod log;
 #[allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "it uses the disk")]
 mod platform;
@@ -64,6 +68,7 @@ mod tests;
 
 pub use checkpoint::{CheckpointEnd, CheckpointHeader, CheckpointWriter};
 pub use data_dir::{DataDir, DataDirError, Layout, RegistrationNote, Rewrite, ShardLog};
+pub use journal::Journal;
 pub use log::{AppendError, CloseError, Cut, Log, LogOptions, LogSync};
 pub use record::{
     LogPosition, RECORD_BYTES_MAX, RecordHeader, RecordKind, append_record, decode_record, record_bytes,
@@ -73,4 +78,4 @@ pub use run::{NotWhole, RunState, wholeness};
 pub use segment::LogIdentity;
 pub use spare::SpareJob;
 pub use storage::disk::DiskStorage;
-pub use sync::{Progress, SyncError, SyncPolicy, Syncer};
+pub use sync::{Progress, SyncError, SyncPolicy, SyncTimer, Syncer};

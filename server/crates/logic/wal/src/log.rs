@@ -17,6 +17,7 @@ use rustix::io::Errno;
 
 use crate::checkpoint::{CheckpointEnd, CheckpointHeader};
 use crate::extent::CheckpointExtent;
+use crate::journal::{Journal, Place};
 use crate::record::{LogPosition, count_records, write_end_record};
 use crate::segment::{
     FIRST_SEGMENT, LogIdentity, SEGMENT_BYTES, SEGMENT_HEADER_BYTES, SegmentHeader, WRITE_END_BYTES,
@@ -112,6 +113,7 @@ pub struct Log<S: Storage> {
     /// Before this there are records that a start has passed over.
     tails_from: LogPosition,
     unsynced: Arc<Unsynced<S>>,
+    journal: Option<Arc<Journal<S>>>,
     is_broken: bool,
 }
 
@@ -250,6 +252,7 @@ impl<S: Storage> Log<S> {
             needed_from: 1,
             tails_from: LogPosition(0),
             unsynced,
+            journal: None,
             is_broken: false,
         }
     }
@@ -272,6 +275,15 @@ impl<S: Storage> Log<S> {
     /// How far it is written and synced, to be shared with other threads.
     pub fn progress(&self) -> &Arc<Progress> {
         &self.unsynced.progress
+    }
+
+    /// The journal that it shares with the node's other logs. It must be [submitted](Journal::submit) after an append.
+    pub fn journal(&self) -> Option<&Arc<Journal<S>>> {
+        self.journal.as_ref()
+    }
+
+    pub(super) fn set_journal(&mut self, journal: Arc<Journal<S>>) {
+        self.journal = Some(journal);
     }
 
     /// Starts the thread that syncs this log from now on: see [`Syncer`]. At most one per log.
@@ -378,6 +390,9 @@ impl<S: Storage> Log<S> {
             self.records += count;
             self.current.offset += needed;
             self.unsynced.wrote(offset..self.current.offset, self.current.end());
+            if self.progress().policy() == SyncPolicy::Always {
+                self.make_durable(offset, parts.iter().map(AsRef::as_ref).chain([&write_end[..]]));
+            }
             return Ok(self.current.end());
         }
         self.prepare_spare(needed, 0)?;
@@ -398,8 +413,20 @@ impl<S: Storage> Log<S> {
         next.base = self.current.end();
         next.offset = SEGMENT_HEADER_BYTES as u64 + needed;
         self.current = next;
+        // This write skips the journal. The sync that follows also covers the segment's name.
         self.unsynced.begin_file(self.current.number, self.current.file.clone(), self.current.end());
         Ok(self.current.end())
+    }
+
+    /// Gives the journal a copy of the last write, which began at `offset`, or else has the log synced.
+    #[inline(never)]
+    fn make_durable<'a>(&self, offset: u64, parts: impl Iterator<Item = &'a [u8]>) {
+        let place = Place { shard: self.identity.shard, segment: self.current.number, offset };
+        let end = self.current.end();
+        let start = LogPosition(end.0 - (self.current.offset - offset));
+        if !self.journal.as_ref().is_some_and(|journal| journal.add(place, start..end, parts)) {
+            self.progress().request_sync(end);
+        }
     }
 
     /// Goes on in the next segment, of so many bytes if there is none yet, so that a checkpoint which begins now has no use for the

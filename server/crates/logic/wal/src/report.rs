@@ -155,6 +155,16 @@ pub enum RecoverError {
         /// The log beside it is there from its first file on.
         has_first_segment: bool,
     },
+    /// The journal's header was damaged, or its file was cut.
+    #[error(
+        "{file} is damaged: it is the journal, which may hold the last second of acknowledged writes. Check the disk, then restore \
+         the data directory from a backup. To start without those writes instead, delete that file, and the file `run` of the \
+         data directory"
+    )]
+    DamagedJournal {
+        /// The file.
+        file: PathBuf,
+    },
     /// The log ends before the position that its checkpoint is of.
     #[error(
         "{file} is good up to byte {offset} only, and {checkpoint} needs more of it, which was complete when that was made. \
@@ -242,6 +252,7 @@ impl RecoverError {
         match self {
             Self::Damaged { file, .. }
             | Self::DamagedCheckpoint { file, .. }
+            | Self::DamagedJournal { file }
             | Self::ShorterThanCheckpoint { file, .. }
             | Self::NoBeginning { file, .. } => Some(file),
             Self::NoCheckpoint { dir } => Some(dir),
@@ -254,6 +265,7 @@ impl RecoverError {
         match self {
             Self::Damaged { .. }
             | Self::DamagedCheckpoint { .. }
+            | Self::DamagedJournal { .. }
             | Self::ShorterThanCheckpoint { .. }
             | Self::NoBeginning { .. }
             | Self::NoCheckpoint { .. }

@@ -19,15 +19,16 @@ use rustix::io::Errno;
 
 use crate::background;
 use crate::background::Share;
+use crate::durable_prefix::DurablePrefix;
 use crate::record::LogPosition;
 use crate::storage::{Storage, StorageFile};
 
 /// When a log is synced, as in the `appendfsync` setting. Whatever the policy, a position that was
-/// [requested](Progress::request) is synced at once, and a segment is when the next one begins.
+/// [requested](Progress::request_sync) is synced at once, and a segment is when the next one begins.
 #[repr(u8)]
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SyncPolicy {
-    /// As soon as something was written; what is written during a sync shares the next.
+    /// Each write is made durable at once: by the [journal](crate::Journal), or else by a sync that the log requests.
     Always = 0,
     /// Often enough that never more than the last second is missing.
     EverySecond = 1,
@@ -39,7 +40,7 @@ pub enum SyncPolicy {
 /// A little less than a second, as shards look ten times in that time how the others' logs do.
 const UNSYNCED_MAX: Duration = Duration::from_millis(900);
 
-/// How long `everysec` lets pass from the beginning of a sync to that of the next: as much is left for that one to end.
+/// The time from the beginning of a sync to that of the next. Under `everysec`, as much is left for that one to end.
 pub(super) const SYNC_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The pause before a sync is repeated that found no free file descriptor.
@@ -59,11 +60,42 @@ pub struct SyncError {
     pub error: Arc<io::Error>,
 }
 
-/// How far a log is written and synced, without its files: what the shard, the thread and others share.
+/// Gets the duration of each sync of a log or of the journal, on the thread that has made it.
+#[derive(Clone)]
+pub struct SyncTimer(Arc<dyn Fn(Duration) + Send + Sync>);
+
+impl SyncTimer {
+    /// A timer that calls `record`.
+    pub fn new(record: impl Fn(Duration) + Send + Sync + 'static) -> Self {
+        Self(Arc::new(record))
+    }
+
+    pub(crate) fn record(&self, took: Duration) {
+        self.0(took);
+    }
+}
+
+/// Whom a log's syncs and the journal call.
+#[derive(Default)]
+struct Hooks {
+    timer: OnceLock<SyncTimer>,
+    on_journaled: OnceLock<Box<dyn Fn() + Send + Sync>>,
+}
+
+impl std::fmt::Debug for Hooks {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Hooks").finish_non_exhaustive()
+    }
+}
+
+/// How far a log is written, durable and synced, without its files: what the shard, the threads and others share.
 #[derive(Debug)]
 pub struct Progress {
     written: AtomicU64,
     synced: AtomicU64,
+    /// The end of `prefix`, for readers without its mutex.
+    durable: AtomicU64,
+    prefix: Mutex<DurablePrefix>,
     requested: AtomicU64,
     failed: AtomicBool,
     policy: AtomicU8,
@@ -78,6 +110,7 @@ pub struct Progress {
     /// The thread waits without a time limit and wants to hear of a write.
     idle: AtomicBool,
     thread: OnceLock<Thread>,
+    hooks: Hooks,
 }
 
 const NOTHING: u64 = u64::MAX;
@@ -87,6 +120,8 @@ impl Progress {
         Self {
             written: AtomicU64::new(position.0),
             synced: AtomicU64::new(position.0),
+            durable: AtomicU64::new(position.0),
+            prefix: Mutex::new(DurablePrefix::up_to(position)),
             requested: AtomicU64::new(0),
             failed: AtomicBool::new(false),
             policy: AtomicU8::new(SyncPolicy::EverySecond as u8),
@@ -98,6 +133,7 @@ impl Progress {
             stop: AtomicBool::new(false),
             idle: AtomicBool::new(false),
             thread: OnceLock::new(),
+            hooks: Hooks::default(),
         }
     }
 
@@ -115,7 +151,49 @@ impl Progress {
         LogPosition(self.written.load(Ordering::SeqCst))
     }
 
-    /// The end of what is known to be on stable storage.
+    /// The end of what survives a power loss, in the log's files or in the journal. Acknowledgements go by this.
+    #[inline]
+    pub fn durable(&self) -> LogPosition {
+        LogPosition(self.durable.load(Ordering::SeqCst))
+    }
+
+    /// The end of what the node may have acknowledged under the present policy.
+    pub fn acknowledgeable(&self) -> LogPosition {
+        if self.policy() == SyncPolicy::Always { self.durable() } else { self.written() }
+    }
+
+    fn advance_durable(&self, add: impl FnOnce(&mut DurablePrefix) -> LogPosition) {
+        let mut prefix = self.prefix.lock().expect("nothing panics while it holds the prefix");
+        self.durable.store(add(&mut prefix).0, Ordering::SeqCst);
+    }
+
+    /// The journal has this range on stable storage.
+    pub(crate) fn add_journaled(&self, range: Range<LogPosition>) {
+        self.advance_durable(|prefix| prefix.add_journaled(range));
+    }
+
+    /// Sets what the journal's threads call when the durable position may have advanced. The first call counts.
+    pub fn on_journaled(&self, call: impl Fn() + Send + Sync + 'static) {
+        self.hooks.on_journaled.get_or_init(|| Box::new(call));
+    }
+
+    pub(crate) fn announce_journaled(&self) {
+        if let Some(call) = self.hooks.on_journaled.get() {
+            call();
+        }
+    }
+
+    pub(crate) fn set_timer(&self, timer: &SyncTimer) {
+        self.hooks.timer.get_or_init(|| timer.clone());
+    }
+
+    /// Stops the log for good, as a failed sync does.
+    pub(crate) fn fail(&self) {
+        self.failed.store(true, Ordering::SeqCst);
+        self.wake();
+    }
+
+    /// The end of what the log's own files have on stable storage.
     pub fn synced(&self) -> LogPosition {
         LogPosition(self.synced.load(Ordering::SeqCst))
     }
@@ -152,7 +230,7 @@ impl Progress {
     pub fn is_behind(&self) -> bool {
         let since_ms = self.unsynced_since_ms.load(Ordering::Relaxed);
         since_ms != NOTHING
-            && self.policy() != SyncPolicy::No
+            && self.policy() == SyncPolicy::EverySecond
             && self.clock.elapsed() >= Duration::from_millis(since_ms) + UNSYNCED_MAX
     }
 
@@ -185,14 +263,26 @@ impl Progress {
         self.clock.elapsed().as_millis() as u64
     }
 
-    /// Changes the policy, from any thread.
+    /// Changes the policy, between two writes.
     pub fn set_policy(&self, policy: SyncPolicy) {
         self.policy.store(policy as u8, Ordering::SeqCst);
+        if policy == SyncPolicy::Always {
+            // No later write is durable before the earlier ones, which the journal lacks.
+            self.request_sync(self.written());
+        }
         self.wake();
     }
 
-    /// Asks for a sync up to `position` at once, whatever the policy: for what is promised durably.
-    pub fn request(&self, position: LogPosition) {
+    /// Makes what is written up to `position` durable at once, whatever the policy.
+    pub fn request_durable(&self, position: LogPosition) {
+        // Under that policy, each write has done so itself.
+        if self.policy() != SyncPolicy::Always {
+            self.request_sync(position);
+        }
+    }
+
+    /// Asks for a sync up to `position` at once.
+    pub fn request_sync(&self, position: LogPosition) {
         self.requested.fetch_max(position.0, Ordering::SeqCst);
         self.wake();
     }
@@ -201,12 +291,7 @@ impl Progress {
     pub(super) fn wrote(&self, end: LogPosition) {
         self.written.store(end.0, Ordering::SeqCst);
         self.note_unsynced();
-        let wake = match self.policy() {
-            SyncPolicy::Always => true,
-            SyncPolicy::EverySecond => self.idle.load(Ordering::SeqCst),
-            SyncPolicy::No => false,
-        };
-        if wake {
+        if self.policy() != SyncPolicy::No && self.idle.load(Ordering::SeqCst) {
             self.wake();
         }
     }
@@ -260,7 +345,7 @@ impl<S: Storage> Unsynced<S> {
         // The list first: a sync that sees the position must see the file.
         self.files().push(Dirty { file, number, is_new: true, pieces: 0..0 });
         self.progress.wrote(end);
-        self.progress.wake();
+        self.progress.request_sync(end);
     }
 
     /// These bytes of the last file were written, and the log up to `end`.
@@ -303,6 +388,7 @@ impl<S: Storage> Unsynced<S> {
         if self.progress.has_failed() {
             return Err(fail(io::Error::other("an earlier sync failed")));
         }
+        let began = Instant::now();
         let began_ms = self.progress.now_ms();
         let target = self.progress.written();
         let covered: Vec<_> = self.files().iter().map(|d| (d.file.clone(), d.number, d.is_new)).collect();
@@ -324,15 +410,14 @@ impl<S: Storage> Unsynced<S> {
         files.retain(|dirty| dirty.number >= last);
         files.iter_mut().filter(|dirty| dirty.number == last).for_each(|dirty| dirty.is_new = false);
         drop(files);
-        let is_delayed = self.progress.policy() == SyncPolicy::EverySecond && self.progress.is_behind();
-        self.progress.delayed_syncs.fetch_add(is_delayed.into(), Ordering::Relaxed);
+        self.progress.delayed_syncs.fetch_add(self.progress.is_behind().into(), Ordering::Relaxed);
         self.progress.synced_at_ms.store(began_ms, Ordering::SeqCst);
+        self.progress.advance_durable(|prefix| prefix.add_synced(target));
         self.progress.synced.fetch_max(target.0, Ordering::SeqCst);
+        if let Some(timer) = self.progress.hooks.timer.get() {
+            timer.record(began.elapsed());
+        }
         Ok(target)
-    }
-
-    fn has_finished_files(&self) -> bool {
-        self.files().len() > 1
     }
 }
 
@@ -345,7 +430,7 @@ pub struct Syncer {
 
 impl Syncer {
     /// Starts the thread. `on_sync` is called on it with each position reached, and once, as the last call,
-    /// with an error. `interval` is from one sync to the next under `everysec`, [`SYNC_INTERVAL`] but for tests.
+    /// with an error. `interval` is from one sync to the next, [`SYNC_INTERVAL`] but for tests.
     pub(super) fn start<S: Storage>(
         unsynced: Arc<Unsynced<S>>,
         name: String,
@@ -395,12 +480,9 @@ fn run<S: Storage>(
         }
         let is_requested = progress.requested.load(Ordering::SeqCst) > synced.0;
         let wait = last_sync.map_or(Duration::ZERO, |at| interval.saturating_sub(at.elapsed()));
-        let is_due = match progress.policy() {
-            SyncPolicy::Always => true,
-            SyncPolicy::EverySecond => wait.is_zero(),
-            SyncPolicy::No => false,
-        };
-        let is_wanted = is_dirty && (is_due || is_requested || unsynced.has_finished_files());
+        let is_periodic = progress.policy() != SyncPolicy::No;
+        let is_due = is_periodic && wait.is_zero();
+        let is_wanted = is_dirty && (is_due || is_requested);
         if is_wanted || progress.has_failed() {
             progress.idle.store(false, Ordering::SeqCst);
             last_sync = Some(Instant::now());
@@ -411,7 +493,7 @@ fn run<S: Storage>(
             }
         } else if is_dirty && unsynced.write_back() {
             // One at a time: a sync may be due by now.
-        } else if is_dirty && progress.policy() == SyncPolicy::EverySecond {
+        } else if is_dirty && is_periodic {
             // Nothing to hear before it is due but requests, which wake anyway.
             progress.idle.store(false, Ordering::SeqCst);
             thread::park_timeout(wait);

@@ -8,7 +8,7 @@ use std::path::Path;
 
 use crate::facts::Facts;
 use crate::record::LogPosition;
-use crate::storage::{Storage, StorageFile, write_all_at};
+use crate::storage::{Storage, StorageFile, is_full, replace_file, write_all_at};
 
 const FILE: &str = "synced";
 
@@ -32,9 +32,22 @@ impl<F: StorageFile> SyncedMark<F> {
 
     pub(super) fn set(&self, synced: LogPosition) {
         // The position only grows, so the new text covers the old one.
-        let text = Facts::default().with("salt", self.salt).with("position", synced.0).encode();
+        let text = encode(self.salt, synced);
         // The log works without its mark.
         let _ = write_all_at(&self.file, text.as_bytes(), 0);
+    }
+}
+
+fn encode(salt: u64, position: LogPosition) -> String {
+    Facts::default().with("salt", salt).with("position", position.0).encode()
+}
+
+/// Makes the mark of a log that is not open say at least `position`, durably. On a full disk the log does without.
+pub(super) fn raise<S: Storage>(storage: &S, dir: &Path, salt: u64, position: LogPosition) -> io::Result<()> {
+    let position = read(storage, dir, salt).unwrap_or_default().max(position);
+    match replace_file(storage, &dir.join(FILE), encode(salt, position).as_bytes()) {
+        Err(error) if is_full(&error) => Ok(()),
+        written => written,
     }
 }
 

@@ -10,7 +10,7 @@ use carousel_commands::keyspace::databases::DatabaseKeys;
 use carousel_node::clients::pubsub::Kind;
 use carousel_node::clients::registry::ClientBuffers;
 use carousel_node::clients::session::Session;
-use carousel_node::metrics::{CheckpointKind, ShardMetrics, Totals, process};
+use carousel_node::metrics::{CheckpointKind, ShardMetrics, SyncTimes, Totals, process};
 use carousel_node::{CAROUSEL_VERSION, NodeView, Role};
 use carousel_protocol::ShardId;
 use carousel_protocol::resp::{Argv, ReplyWriter};
@@ -391,6 +391,7 @@ fn persistence(text: &mut Text, facts: &Facts<'_>) {
         ]);
         text.line("aof_delayed_fsync", node.delayed_syncs());
         text.line("carousel_log_kept_bytes", totals.log_kept_bytes);
+        sync_times(text, &node.sync_times);
     }
     if let Some(free) = process::free_disk_bytes(&node.settings().dir) {
         text.line("carousel_disk_free_bytes", free);
@@ -409,6 +410,19 @@ fn persistence(text: &mut Text, facts: &Facts<'_>) {
         text.line("loading_eta_seconds", left);
         text.line("carousel_loading_keys", loading.loaded_keys());
     }
+}
+
+fn sync_times(text: &mut Text, times: &SyncTimes) {
+    let counts = times.counts();
+    text.line("carousel_syncs", counts.total());
+    text.line("carousel_sync_usec", times.total().as_micros());
+    text.line("carousel_sync_recent_median_usec", times.recent_median().unwrap_or_default().as_micros());
+    let buckets: Vec<_> =
+        counts.cumulative_us().iter().map(|(bound, count)| format!("le{bound}={count}")).collect();
+    text.line(
+        "carousel_sync_histogram_usec",
+        if buckets.is_empty() { "le1=0".into() } else { buckets.join(",") },
+    );
 }
 
 fn stats(text: &mut Text, facts: &Facts<'_>) {

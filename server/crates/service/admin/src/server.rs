@@ -141,7 +141,7 @@ mod tests {
                 ("CONFIG GET timeout", "*2|$7|timeout|$1|0|"),
                 ("CONFIG GET TIMEOUT timeo* nope", "*2|$7|TIMEOUT|$1|0|"),
                 ("CONFIG GET TIMEO* nope", "*2|$7|timeout|$1|0|"),
-                ("CONFIG GET appendfsyn? save", "*4|$11|appendfsync|$8|everysec|$4|save|$0||"),
+                ("CONFIG GET appendfsyn? save", "*4|$11|appendfsync|$6|always|$4|save|$0||"),
                 ("CONFIG GET nope", "*0|"),
                 ("CONFIG GET proto-max-bulk-len", "*2|$18|proto-max-bulk-len|$9|536870912|"),
                 ("CONFIG GET databases", "*2|$9|databases|$2|16|"),

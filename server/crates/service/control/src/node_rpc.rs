@@ -24,6 +24,7 @@ use crate::controller::Input;
 use crate::healing::witnesses::{LogEnds, Witness};
 use crate::report::activity::full_bytes;
 use crate::report::activity::{Activity, activity_here};
+use crate::report::durability::DiskReport;
 use crate::report::prefixes::sharing;
 use crate::report::usage::{Answer, Question, Usage};
 use crate::tasks::join_all;
@@ -76,7 +77,7 @@ pub enum NodeRequest {
         /// The part of the condition that is not encoded with it.
         acks: Acks,
     },
-    /// Remember how far my logs are written.
+    /// Remember how far my logs may have been acknowledged.
     NoteLogEnds(LogEnds),
     /// What did I last tell you of my logs?
     LastLogEnds,
@@ -109,6 +110,8 @@ pub enum NodeRequest {
     PrefixUses,
     /// Add this to what you know of the uses of prefixes.
     LearnPrefixUses(sharing::AllWatched),
+    /// When do you sync your logs, and how long does that take?
+    Disk,
 }
 
 /// The answer.
@@ -174,6 +177,8 @@ pub enum NodeReply {
     PrefixUses(sharing::AllWatched),
     /// To [`NodeRequest::LearnPrefixUses`]; false if it must be repeated.
     LearntPrefixUses(bool),
+    /// To [`NodeRequest::Disk`].
+    Disk(DiskReport),
 }
 
 /// The sum of [`carousel_shard::view::Stats::slots_safe_without`] over a node's shards.
@@ -242,6 +247,7 @@ pub(super) fn node_handler(
                     witness.note(&view.map().state, from, ends);
                     NodeReply::Noted
                 }
+                Ok(NodeRequest::Disk) => NodeReply::Disk(DiskReport::of(view)),
                 Ok(NodeRequest::MoveFigures) => NodeReply::MoveFigures(view.move_figures()),
                 Ok(NodeRequest::ModeChange(question)) => {
                     NodeReply::ModeChange(crate::mode_change::member::answer(view, shards, question).await)

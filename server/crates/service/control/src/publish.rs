@@ -14,6 +14,8 @@ use carousel_protocol::NodeId;
 use carousel_raft::ConfigGroup;
 use carousel_runtime::cadence::next_tick;
 use carousel_runtime::clock;
+use futures::FutureExt as _;
+use futures::future::LocalBoxFuture;
 use tokio::sync::Notify;
 use tokio::time::MissedTickBehavior;
 
@@ -22,6 +24,7 @@ use crate::catalog::functions::FunctionStore;
 use crate::catalog::indexes::IndexStore;
 use crate::catalog::users::UserStore;
 use crate::healing::witnesses;
+use crate::persistence::sync::sync_logs;
 use crate::report::catch_up::CatchUp;
 use crate::startup::activate::FoundOnDisk;
 use crate::tasks::{join_all, spawn};
@@ -75,6 +78,7 @@ impl Publisher {
         // The state whose events have been logged. A restart does not log again what happened before it.
         let mut logged: Option<Arc<ClusterState>> = (!self.was_member).then(Arc::default);
         let mut noted_whole = false;
+        let mut catch_up_sync = None;
         let mut catch_up = CatchUp::new(self.was_member, clock::now());
         // That a log has failed could not be noted.
         let mut is_unnoted = false;
@@ -150,7 +154,11 @@ impl Publisher {
                     () = self.log_failed.notified() => is_unnoted = !found.note_sync_failure(),
                     _ = failure_ticks.tick(), if is_unnoted => is_unnoted = !found.note_sync_failure(),
                     () = next_tick(CATCH_UP_INTERVAL), if begun => {
-                        self.review_copies(found, &mut noted_whole, &mut catch_up);
+                        if !noted_whole && self.has_caught_up_durably(&mut catch_up_sync) {
+                            found.note_whole();
+                            noted_whole = true;
+                        }
+                        self.review_copies(noted_whole, &mut catch_up);
                     }
                 }
             }
@@ -176,13 +184,19 @@ impl Publisher {
         *modes != before.state.databases
     }
 
-    fn review_copies(&self, found: &mut FoundOnDisk, noted_whole: &mut bool, catch_up: &mut CatchUp) {
-        let shards = &self.view.shards;
-        if !*noted_whole && shards.iter().all(|shard| shard.copies_not_whole.get() == 0) {
-            found.note_whole();
-            *noted_whole = true;
+    /// Whether all copies have caught up, and the logs have that on disk. `sync` holds the sync from one call to the next.
+    fn has_caught_up_durably(&self, sync: &mut Option<LocalBoxFuture<'static, Option<()>>>) -> bool {
+        if sync.is_none() && self.view.shards.iter().all(|shard| shard.copies_not_whole.get() == 0) {
+            *sync = Some(sync_logs(&self.view, &self.shards).boxed_local());
         }
-        if *noted_whole && self.view.health.is_repairing.swap(false, Ordering::Relaxed) {
+        let Some(outcome) = sync.as_mut().and_then(|sync| sync.now_or_never()) else { return false };
+        *sync = None;
+        outcome.is_some()
+    }
+
+    fn review_copies(&self, noted_whole: bool, catch_up: &mut CatchUp) {
+        let shards = &self.view.shards;
+        if noted_whole && self.view.health.is_repairing.swap(false, Ordering::Relaxed) {
             let dir = self.view.settings().dir.clone();
             let state = self.group.state().borrow().clone();
             tokio::task::spawn_blocking(move || {
@@ -191,7 +205,7 @@ impl Publisher {
                 }
             });
         }
-        let is_behind = !*noted_whole || shards.iter().any(|shard| shard.copies_behind.get() > 0);
+        let is_behind = !noted_whole || shards.iter().any(|shard| shard.copies_behind.get() > 0);
         let catches_up = catch_up.observe(clock::now(), is_behind);
         if self.view.catches_up.swap(catches_up, Ordering::Relaxed) && !catches_up {
             tracing::info!("this node has caught up: its copies have everything that was acknowledged");

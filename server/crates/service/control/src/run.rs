@@ -251,6 +251,8 @@ async fn run_until_stopped(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDi
             shard.send(ToShard::Map { state: state.clone(), incarnation: None });
         }
     } else {
+        // On a full disk the logs work without the new format.
+        let _ = found.dir().raise_version();
         found.end_sessions_after_loss(&shards).await;
         found.begin(&view, &shards, Incarnation(0), false).await.map_err(anyhow::Error::msg)?;
     }
@@ -281,9 +283,11 @@ async fn run_until_stopped(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDi
     spawn(control.clone().monitor_shards());
     spawn(control.clone().watch_problems());
     spawn(control.clone().scrub());
+    spawn(crate::report::durability::sample_sync_times(view.clone()));
     spawn(control.clone().follow_scope());
     spawn(control.clone().propose_compression());
     spawn(control.clone().propose_local_reads());
+    spawn(control.clone().store_own_sync_policy());
     spawn(compression::watch_remaining_values(control.view.clone()));
     spawn(control.clone().offer_password());
     spawn(control.clone().store_wide_scripts());
@@ -298,6 +302,7 @@ async fn run_until_stopped(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDi
     spawn(control.clone().note_own_address());
     spawn(crate::startup::hash_seed::keep_hash_seed(control.clone()));
     spawn(control.clone().raise_peer_version());
+    spawn(control.clone().raise_data_format());
     let registering = control.clone();
     let channel = (to_controller.clone(), inputs);
     let note = found.dir().registration_note();

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use carousel_cluster::config::{ClusterState, Users};
 use carousel_settings::scope::{
-    COMPRESS_VALUES, LIST_COMPRESS_DEPTH, LOCAL_READS, REQUIREPASS, SERVER_SCOPE,
+    APPENDFSYNC, COMPRESS_VALUES, LIST_COMPRESS_DEPTH, LOCAL_READS, REQUIREPASS, SERVER_SCOPE,
 };
 use carousel_settings::{ServerScope, Settings, SettingsChange};
 use parking_lot::Mutex;
@@ -115,7 +115,7 @@ impl NodeView {
     /// Whether a `CONFIG SET` has a part that applies to all nodes, on whichever port it arrives.
     pub fn needs_cluster_for(&self, change: &SettingsChange) -> bool {
         let map = self.map();
-        let always_shared = [COMPRESS_VALUES, LIST_COMPRESS_DEPTH, LOCAL_READS];
+        let always_shared = [COMPRESS_VALUES, LIST_COMPRESS_DEPTH, LOCAL_READS, APPENDFSYNC];
         if map.joined() && always_shared.iter().any(|name| change.value_of(name).is_some()) {
             return true;
         }

@@ -20,8 +20,8 @@ use crate::health::Health;
 use crate::liveness::Liveness;
 use crate::metrics::rates::RateMeter;
 use crate::metrics::{
-    CheckpointKind, ClusterStats, LatencyMonitor, Loading, Persistence, Rates, ShardMetrics, SlowLog, Times,
-    Totals, process,
+    CheckpointKind, ClusterStats, LatencyMonitor, Loading, Persistence, Rates, ShardMetrics, SlowLog,
+    SyncTimes, Times, Totals, process,
 };
 use crate::scripting::Scripts;
 use crate::{MapView, Published};
@@ -124,6 +124,8 @@ pub struct NodeView {
     read_leases_end_ns: AtomicU64,
     /// How far the log of each shard is written and synced, while it keeps one.
     logs: Box<[Mutex<Option<LogHandle>>]>,
+    /// How long their syncs take, and the journal's.
+    pub sync_times: SyncTimes,
     /// How far the start has come.
     pub loading: Loading,
     /// What became of checkpoints.
@@ -257,6 +259,7 @@ impl NodeView {
             ignores_relayed: AtomicBool::new(false),
             has_members_directory: AtomicBool::new(false),
             health: Health::default(),
+            sync_times: SyncTimes::default(),
             slot_meter: OnceLock::new(),
         }
     }
@@ -270,9 +273,14 @@ impl NodeView {
         self.logs.iter().filter_map(|log| log.lock().unwrap_or_else(PoisonError::into_inner).clone())
     }
 
-    /// How far each log is written, by its salt.
+    /// How far each log may have been acknowledged, by its salt. Before the first write, that is where the log ends.
     pub fn log_ends(&self) -> std::collections::BTreeMap<u64, u64> {
-        self.open_logs().map(|(salt, log)| (salt, log.written().0)).collect()
+        self.open_logs().map(|(salt, log)| (salt, log.acknowledgeable().0)).collect()
+    }
+
+    /// Whether all that the logs have is on stable storage.
+    pub fn are_logs_durable(&self) -> bool {
+        self.open_logs().all(|(_, log)| log.written() <= log.durable())
     }
 
     /// Whether the disk has been at any of the logs for too long, whatever the shards do meanwhile.

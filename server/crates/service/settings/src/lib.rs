@@ -461,7 +461,7 @@ impl Settings {
             || self.appendonly != before.appendonly
             || self.compress_values != before.compress_values
             || self.packing.list_compress_depth != before.packing.list_compress_depth
-            || before.syncs_every_write() && !self.syncs_every_write()
+            || self.appendfsync != before.appendfsync
     }
 
     /// Whether each write is on disk before it is acknowledged.

@@ -7,6 +7,7 @@ pub const COMPRESS_VALUES: &str = "compress-values";
 pub const LIST_COMPRESS_DEPTH: &str = "list-compress-depth";
 /// The settings on which it may depend that the data fits. They outlast a restart, and a cluster stores them.
 pub const COMPRESSION_SETTINGS: [&str; 2] = [COMPRESS_VALUES, LIST_COMPRESS_DEPTH];
+pub const APPENDFSYNC: &str = "appendfsync";
 pub const LOCAL_READS: &str = "local-reads";
 pub const REQUIREPASS: &str = "requirepass";
 

@@ -6,7 +6,7 @@
 use super::ClusterState;
 
 /// The newest peer protocol that this build speaks.
-pub const PEER_VERSION: u16 = 10;
+pub const PEER_VERSION: u16 = 11;
 /// The oldest one: that of the last release. [`super::migrate`] brings an older cluster up to it.
 pub const PEER_VERSION_MIN: u16 = 10;
 
@@ -18,6 +18,11 @@ impl ClusterState {
             Some(_) => self.raised_peer_version.unwrap_or(super::migrate::UNSTORED_PROTOCOL),
             None => PEER_VERSION_MIN,
         }
+    }
+
+    /// Whether no member runs the last release any more, or can go back to it. The next release deletes the checks of this.
+    pub fn is_upgraded(&self) -> bool {
+        self.peer_version() > PEER_VERSION_MIN
     }
 
     pub(super) fn raise_peer_version(&mut self, version: u16) {

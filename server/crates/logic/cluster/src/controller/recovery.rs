@@ -19,12 +19,14 @@ use crate::planted::{Bug, is_planted};
 use crate::quorum::effective;
 use crate::spread::Spread;
 use crate::successor::has_all_committed;
-use crate::successor::{Choice, Report, choose, most_advanced};
+use crate::successor::{Choice, Report, choose, choose_among_synced, most_advanced};
 
 /// How long a member that is up may take to seal when the other reports are enough.
 const STRAGGLER_NS: u64 = 300 * MS;
 /// How long it may take when they are not.
 const SEAL_TIMEOUT_NS: u64 = 5_000 * MS;
+/// How long the other members may take to return when the reports are enough only with copies that have lost power.
+pub(super) const BLACKOUT_WAIT_NS: u64 = 3_000 * MS;
 /// Pause after an attempt that recovered nothing. It doubles, because each attempt costs an fsync on every copy.
 const RETRY_NS: u64 = 200 * MS;
 const RETRY_NS_MAX: u64 = 5_000 * MS;
@@ -36,6 +38,8 @@ pub(super) struct Recovery {
     pause_ns: u64,
     /// Slots that the last attempt had to leave, so that the number is logged once.
     slots_left: usize,
+    /// When [`BLACKOUT_WAIT_NS`] ends, while slots wait for that.
+    blackout_wait_until_ns: Option<u64>,
     reports: BTreeMap<SlotId, Vec<Report>>,
 }
 
@@ -66,6 +70,8 @@ struct Decision {
     /// The nodes that are as good a primary as that one.
     equals: Vec<NodeId>,
     is_lossy: bool,
+    /// Members are missing, and the quorum includes copies that have lost power.
+    follows_blackout: bool,
 }
 
 fn recovering(state: &ClusterState) -> impl Iterator<Item = &SlotRun> {
@@ -80,6 +86,7 @@ impl Recovery {
             not_before_ns: 0,
             pause_ns: 0,
             slots_left: 0,
+            blackout_wait_until_ns: None,
             reports: BTreeMap::new(),
         }
     }
@@ -191,6 +198,7 @@ impl Recovery {
         let mut decided = Vec::new();
         let mut slots_left = 0;
         let mut spread = Spread::new(state);
+        let wait_until_ns = self.blackout_wait_until_ns.take().unwrap_or(step.now_ns + BLACKOUT_WAIT_NS);
         for run in recovering(state).filter(|run| run.epoch < seal.epoch) {
             for slot in run.slots() {
                 let reports = self.reports.get(&slot).map_or(&[][..], Vec::as_slice);
@@ -198,6 +206,11 @@ impl Recovery {
                     slots_left += 1;
                     continue;
                 };
+                if decision.follows_blackout && step.now_ns < wait_until_ns {
+                    self.blackout_wait_until_ns = Some(wait_until_ns);
+                    self.not_before_ns = self.not_before_ns.min(wait_until_ns);
+                    continue;
+                }
                 // The old primary has confirmed a higher W during the seal. The next attempt counts on that, and may lose nothing.
                 if decision.is_lossy && step.state.recovery_quorum(slot) > state.recovery_quorum(slot) {
                     continue;
@@ -287,7 +300,13 @@ fn decide(
     if is_forced && !others_are_down() {
         return None;
     }
-    let (primary, is_lossy) = match choose(&order, state.recovery_quorum(slot), reports) {
+    let choice = choose(&order, state.recovery_quorum(slot), reports);
+    let after_blackout = match choice {
+        Choice::Wait { .. } => choose_among_synced(&order, state.recovery_quorum(slot), reports),
+        Choice::Successor { .. } => None,
+    };
+    let choice = after_blackout.map_or(choice, |node| Choice::Successor { node, loss_possible: false });
+    let (primary, is_lossy) = match choice {
         // What only an unfit node has beyond a seal quorum was never committed.
         Choice::Successor { node, loss_possible: false } if is_unfit(node) => {
             let can_lead = |other: &NodeId| {
@@ -327,5 +346,5 @@ fn decide(
         .copied()
         .filter(|node| best.is_some() && whole_copy(*node) == best && !is_unfit(*node))
         .collect();
-    Some(Decision { replicas, equals, is_lossy })
+    Some(Decision { replicas, equals, is_lossy, follows_blackout: after_blackout.is_some() })
 }

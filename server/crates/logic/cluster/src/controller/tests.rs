@@ -7,6 +7,7 @@ use carousel_protocol::{Epoch, Position, Seq, SlotId};
 use super::*;
 use crate::config::testing::{cluster_of_three, node, slot, spec};
 use crate::config::{ConfigReply, MemberStatus, PEER_VERSION, Quorums, SlotRange, apply};
+use crate::successor::Gap;
 
 /// The controller of node 3, which leads the config group, and the other two nodes as it sees them.
 struct Rig {
@@ -19,6 +20,8 @@ struct Rig {
     cannot_dial: Option<u8>,
     /// How long node 2 takes to seal, and its reply with the time at which it is due.
     seal_delay_ms: u64,
+    /// What all copies report, if they are not whole.
+    gap: Option<Gap>,
     delayed_seal: Option<(u64, Event)>,
     conditions: [Condition; 3],
     has_majority: bool,
@@ -54,6 +57,7 @@ impl Rig {
             running,
             cannot_dial: None,
             seal_delay_ms: 0,
+            gap: None,
             delayed_seal: None,
             conditions: Default::default(),
             has_majority: true,
@@ -100,12 +104,13 @@ impl Rig {
             Action::Seal { node: to, epoch, slots } => {
                 let copy = Some(Position { epoch: Epoch(1), seq: Seq(5) });
                 let reports = slots.iter().flat_map(|range| range.slots());
-                let reports = reports.map(|slot| SlotReport { slot, copy, whole: true }).collect();
+                let reports =
+                    reports.map(|slot| SlotReport { slot, copy, whole: self.gap.is_none() }).collect();
                 let answers = self.running.iter().any(|(n, failed)| node(*n) == to && failed.is_empty());
                 let reply = answers.then_some(SealReply {
                     incarnation: Incarnation(1),
                     reports,
-                    gap: Default::default(),
+                    gap: self.gap.unwrap_or_default(),
                 });
                 let sealed = Event::Sealed { node: to, epoch, reply };
                 if to == node(2) && self.seal_delay_ms > 0 {
@@ -163,6 +168,20 @@ fn a_silent_node_loses_its_slots_just_after_its_lease_has_expired() {
     let took_ms = rig.time_until(|state| primary(state, 0) != node(1));
     assert!(rig.now_ms > rig.lease_until_ms && took_ms <= 700, "{took_ms} ms");
     assert!(rig.state.losses.is_empty());
+}
+
+#[test]
+fn two_copies_that_have_lost_power_recover_after_a_wait_only_if_they_had_synced() {
+    for (gap, recovers) in [(Gap::Unlikely, true), (Gap::Recent, false)] {
+        let mut rig = Rig::new(2);
+        rig.gap = Some(gap);
+        rig.running.remove(0);
+        rig.run(recovery::BLACKOUT_WAIT_NS / MS);
+        assert_eq!(primary(&rig.state, 0), node(1), "the third member may still return");
+        rig.run(2_000);
+        assert_eq!(primary(&rig.state, 0) != node(1), recovers, "{gap:?}");
+        assert!(rig.state.losses.is_empty());
+    }
 }
 
 #[test]

@@ -6,7 +6,8 @@
 //! slower network.
 //!
 //! The quorum's records go to the replicas whose acks have most recently committed a record. After each tick, one iteration
-//! sends to all replicas at once, so that a faster one can take over.
+//! sends to all replicas at once, so that a faster one can take over. While the primary's own disk is the slowest, one more replica
+//! gets the records at once.
 
 use carousel_protocol::NodeId;
 
@@ -28,6 +29,10 @@ pub(crate) struct Batching {
     is_busy: bool,
     /// The next records go to all replicas at once.
     is_racing: bool,
+    /// Since the last tick: how many more commits by an ack came before this node's log had the record than after.
+    late_lead: isize,
+    /// That was positive at the last tick, so the replicas alone make the quorum.
+    is_own_log_late: bool,
     /// The highest rank of any link.
     top_rank: u64,
     /// See [`Primary::take_faster_node`].
@@ -66,6 +71,7 @@ impl Primary {
         self.batching.is_busy =
             std::mem::take(&mut self.batching.records) >= config.options.limits.busy_records;
         self.batching.is_racing = true;
+        self.batching.is_own_log_late = std::mem::take(&mut self.batching.late_lead) > 0;
         if !self.batching.is_busy {
             self.peers.iter_mut().for_each(|peer| peer.out.shrink_to(BUFFER_BYTES_MIN));
         }
@@ -90,7 +96,8 @@ impl Primary {
             return 0;
         }
         // At W = 1 no ack is needed, but a write that has left the node survives the death of its process.
-        let needed = config.write_quorum_of(lead.set.len()).max(2) - 1;
+        let own_copies = usize::from(!self.batching.is_own_log_late);
+        let needed = (config.write_quorum_of(lead.set.len()) - own_copies).max(1);
         let order = |peer: PeerIndex| (self.peers[peer].batching.rank, peer);
         let mut deferrable = 0;
         for (position, follower) in lead.followers.iter().enumerate() {
@@ -101,8 +108,9 @@ impl Primary {
         if self.grants.is_empty() { deferrable } else { deferrable & !self.grants.holders_among(lead) }
     }
 
-    /// The ack of the record with this count has committed it.
-    pub(crate) fn note_committing_ack(&mut self, peer: PeerIndex, count: u64) {
+    /// The ack of the record with this count has committed it, perhaps before this node's own log had it.
+    pub(crate) fn note_committing_ack(&mut self, peer: PeerIndex, count: u64, is_own_log_late: bool) {
+        self.batching.late_lead += if is_own_log_late { 1 } else { -1 };
         if count > self.peers[peer].batching.last_chosen {
             self.batching.faster = Some(peer);
         }
@@ -164,6 +172,7 @@ mod tests {
         replicas: [Shard; 2],
         /// Bytes that the primary has sent, and that have not arrived.
         sent: [Vec<u8>; 2],
+        is_own_disk_slow: bool,
     }
 
     impl Trio {
@@ -175,7 +184,12 @@ mod tests {
                 shard.control().grant_lease(1, u64::MAX);
                 shard
             });
-            let mut trio = Self { primary, replicas: [first, second], sent: Default::default() };
+            let mut trio = Self {
+                primary,
+                replicas: [first, second],
+                sent: Default::default(),
+                is_own_disk_slow: false,
+            };
             for peer in 0..2 {
                 assert!(trio.replicas[peer].peers().inbound_up(LINK, NODES[0]));
                 trio.primary.peers().link_up(peer);
@@ -191,7 +205,9 @@ mod tests {
         fn send(&mut self) -> Vec<PeerIndex> {
             while self.primary.peers().send_bulk() {}
             let output = self.primary.end_turn();
-            self.primary.durable(output.turn);
+            if !self.is_own_disk_slow {
+                self.primary.durable(output.turn);
+            }
             output.to_replicas.iter().for_each(|(peer, bytes)| self.sent[*peer].extend(bytes));
             output.to_replicas.iter().map(|(peer, _)| *peer).collect()
         }
@@ -255,6 +271,23 @@ mod tests {
         trio.answer(1);
         assert!(trio.is_committed());
         assert_eq!(trio.write(), [1]);
+    }
+
+    #[test]
+    fn both_replicas_get_the_records_at_once_while_the_own_disk_is_slow() {
+        let mut trio = Trio::new(2);
+        for (is_slow, receivers) in [(true, 2), (false, 1)] {
+            trio.is_own_disk_slow = is_slow;
+            for _ in 0..BUSY_RECORDS {
+                trio.write();
+                trio.primary.primary.release_deferred();
+                trio.settle();
+                assert!(trio.is_committed());
+            }
+            trio.primary.upkeep().tick_replication(NOW);
+            trio.write();
+            assert_eq!(trio.write().len(), receivers);
+        }
     }
 
     #[test]

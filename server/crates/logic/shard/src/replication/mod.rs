@@ -13,7 +13,7 @@ mod pair_tests;
 pub(crate) mod prefetching;
 pub mod primary;
 pub mod progress;
-mod read_waits;
+pub(crate) mod read_waits;
 pub(crate) mod recent;
 pub mod replica;
 pub(crate) mod replica_read;

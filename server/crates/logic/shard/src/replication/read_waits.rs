@@ -1,10 +1,10 @@
-//! Lets a read in an unsharded database wait only for the uncommitted changes that it can see.
+//! Lets a request or transaction that changes nothing in an unsharded database wait only for the uncommitted changes that it can see.
 //!
 //! All keys of such a database are in one slot, which under steady writes always has open records. In the same way, the holder of a
 //! read lease leaves a read to the primary only for the changes of its keys.
 
-use carousel_protocol::SlotId;
-use carousel_protocol::command_table::{CommandId, Flags, Place};
+use carousel_protocol::command_table::{CommandId, Place};
+use carousel_protocol::{Seq, SlotId};
 
 use crate::changed_keys::ChangedKeys;
 use crate::{CommitWait, Request, Slots};
@@ -13,8 +13,33 @@ use crate::{CommitWait, Request, Slots};
 fn sees_only_its_keys(Request { spec, database, slot, .. }: Request<'_>) -> bool {
     database.lasting_home() == Some(slot)
         && spec.place == Place::Key
-        && spec.flags.contains(Flags::READONLY)
-        && !(spec.id == CommandId::SortRo || spec.is_coordination() || spec.routes_by_other_than_keys())
+        && !matches!(spec.id, CommandId::Sort | CommandId::SortRo)
+        && !(spec.is_coordination() || spec.routes_by_other_than_keys())
+}
+
+/// What the commands of the running transaction have seen of its slot.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) enum Seen {
+    /// No command has run. The reply may still depend on watched keys.
+    Nothing,
+    /// Only keys that no later record has changed.
+    UpTo(Seq),
+    #[default]
+    Everything,
+}
+
+impl Seen {
+    /// Adds a command that has been executed.
+    #[inline]
+    pub(crate) fn add(&mut self, slots: &Slots, request: Request<'_>) {
+        let before = match *self {
+            Self::Nothing => Seq(0),
+            Self::UpTo(seq) => seq,
+            Self::Everything => return,
+        };
+        *self =
+            slots.last_change_seen_by(request).map_or(Self::Everything, |seq| Self::UpTo(seq.max(before)));
+    }
 }
 
 impl Slots {
@@ -45,20 +70,37 @@ impl Slots {
         keys.map(|key| changed.last_change(key)).max().is_none_or(|seq| seq > applied)
     }
 
-    /// Shortens the wait of a request that has just been executed, if it is a read of named keys.
+    /// The last record that may have changed what a request sees, if that is known.
+    #[inline]
+    fn last_change_seen_by(&self, request: Request<'_>) -> Option<Seq> {
+        if !sees_only_its_keys(request) {
+            return None;
+        }
+        let changed = self.slot(request.slot).lead()?.changed_keys.as_ref()?;
+        let keys = request.spec.key_indices(request.argv).map(|index| request.argv.get(index));
+        keys.map(|key| changed.last_change(key)).max()
+    }
+
+    /// Shortens the wait of a request that has just been executed, and has changed nothing.
     #[inline]
     pub(crate) fn wait_of_read(&self, request: Request<'_>, wait: CommitWait) -> CommitWait {
-        let CommitWait::Commit { slot, reign, .. } = wait else { return wait };
-        let state = self.slot(slot);
-        let Some(changed) = state.lead().and_then(|lead| lead.changed_keys.as_ref()) else { return wait };
-        if !sees_only_its_keys(request) {
+        if !matches!(wait, CommitWait::Commit { .. }) {
             return wait;
         }
-        let keys = request.spec.key_indices(request.argv).map(|index| request.argv.get(index));
-        match keys.map(|key| changed.last_change(key)).max() {
-            Some(seq) if seq <= state.commit => CommitWait::None,
-            Some(seq) => CommitWait::Commit { slot, seq, reign },
-            None => wait,
+        self.shorten(wait, self.last_change_seen_by(request).map_or(Seen::Everything, Seen::UpTo))
+    }
+
+    /// Shortens the wait for a slot to the records that a reply has seen.
+    #[inline]
+    pub(crate) fn shorten(&self, wait: CommitWait, seen: Seen) -> CommitWait {
+        match (wait, seen) {
+            (CommitWait::Commit { slot, .. }, Seen::UpTo(seq)) if seq <= self.slot(slot).commit => {
+                CommitWait::None
+            }
+            (CommitWait::Commit { slot, reign, .. }, Seen::UpTo(seq)) => {
+                CommitWait::Commit { slot, seq, reign }
+            }
+            _ => wait,
         }
     }
 }
@@ -101,7 +143,7 @@ mod tests {
 
     #[test]
     fn a_read_waits_for_the_open_changes_of_its_keys_and_for_no_others() {
-        let reads = ["GET a", "EXISTS b", "MGET c a", "TTL c", "SORT_RO list", "SETNX c 1", "DBSIZE"];
+        let reads = ["GET a", "EXISTS b", "MGET c a", "TTL c", "SORT_RO list", "SORT list", "DBSIZE"];
         let always = &reads[4..];
         for (write, seen) in [
             ("SET other 1", &[][..]),
@@ -118,6 +160,35 @@ mod tests {
             assert!(waits_at(NOW, &mut home, write));
             let waiting: Vec<_> = reads.into_iter().filter(|read| waits_at(NOW, &mut home, read)).collect();
             assert_eq!(waiting, [seen, always].concat(), "after {write}");
+        }
+    }
+
+    #[test]
+    fn a_write_that_changes_nothing_waits_only_for_its_keys() {
+        let mut home = leading_home();
+        waits_at(NOW, &mut home, "SET taken 1");
+        write_log(&mut home.0);
+        waits_at(NOW, &mut home, "SET open 1");
+        let waits = ["SET taken 2 NX", "DEL missing", "LPOP missing", "SET open 2 NX", "SET free 2 NX"];
+        assert_eq!(waits.map(|line| waits_at(NOW, &mut home, line)), [false, false, false, true, true]);
+    }
+
+    #[test]
+    fn a_transaction_that_changes_nothing_waits_only_for_the_keys_that_it_has_seen() {
+        for (lines, waits) in [
+            (&["GET taken", "SETNX taken 2"][..], false),
+            (&["GET open", "GET taken"], true),
+            (&["GET taken", "SORT list"], true),
+            (&["GET taken", "SET free 1"], true),
+            (&[], true),
+        ] {
+            let mut home = leading_home();
+            waits_at(NOW, &mut home, "SET taken 1");
+            write_log(&mut home.0);
+            waits_at(NOW, &mut home, "SET open 1");
+            home.0.begin_inline(NOW, &[SLOT], true).unwrap();
+            lines.iter().for_each(|line| _ = waits_at(NOW, &mut home, line));
+            assert_eq!(!home.0.end_inline(NOW, (&[SLOT], false), room).is_empty(), waits, "{lines:?}");
         }
     }
 

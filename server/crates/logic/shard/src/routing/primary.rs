@@ -211,7 +211,8 @@ impl Shard {
                 self.recompute_commit(index);
             }
             if self.slots[index].commit > commit {
-                self.primary.note_committing_ack(peer, frame);
+                let is_own_log_late = self.slots[index].lead().is_some_and(|lead| lead.own_seq < seq);
+                self.primary.note_committing_ack(peer, frame, is_own_log_late);
             }
             if has_holders {
                 self.time_holders(now, self.slot_at(index), seq);

@@ -114,6 +114,11 @@ impl Shard {
         open.map(|slot| self.slots.commit_hold_of(slot)).collect()
     }
 
+    /// What a reply waits for that may have seen any slot.
+    pub fn holds_of_all(&self) -> Vec<CommitWait> {
+        if self.config.is_member() { self.holds_of_open() } else { vec![self.hold_of_seen(&[])] }
+    }
+
     /// What has become of a hold.
     #[inline]
     pub fn hold_state(&self, hold: CommitWait) -> CommitWaitState {

@@ -10,10 +10,16 @@ use carousel_wal::transactions::{Note, TransactionId};
 use crate::context::context;
 use crate::distributed::holds::holder_of_key;
 use crate::limits::RECORD_OVERHEAD_BYTES;
+use crate::replication::read_waits::Seen;
 use crate::view::{Log, Transactions};
 use crate::{CommitBoard, CommitWait, LogReservation, Membership, Refusal, Shard};
 
 impl Transactions<'_> {
+    /// The running transaction reads its slot by other means than commands on keys, so its reply waits for all of it.
+    pub fn see_whole_slot(&mut self) {
+        self.0.seen_inline = Seen::Everything;
+    }
+
     /// Stores the changes that were kept back with the transaction's lock, so that others can use the shard meanwhile.
     ///
     /// The keys then hold changes that no record has. Until those are recorded, the driver must not copy the locked slots
@@ -138,6 +144,7 @@ impl Shard {
         // Slots that are only watched need this too.
         self.confirm_without_lease(slots);
         self.collect();
+        self.seen_inline = if slots.len() == 1 { Seen::Nothing } else { Seen::Everything };
         Ok(())
     }
 
@@ -149,13 +156,16 @@ impl Shard {
         reserve_log: impl LogReservation,
     ) -> Vec<CommitWait> {
         self.is_collecting = false;
+        let seen = if is_all || !self.effects.is_empty() { Seen::Everything } else { self.seen_inline };
         self.record_having_seen(if is_all { &[] } else { slots });
         let mut waits = Vec::new();
         let mut add = |wait| waits.extend((wait != CommitWait::None).then_some(wait));
         match self.config.standing {
             Membership::Member { .. } => {
                 let others = if is_all { self.holds_of_open() } else { Vec::new() };
-                slots.iter().map(|slot| self.slots.hold_of(&self.config, *slot)).chain(others).for_each(add);
+                let of_slot =
+                    |slot: &SlotId| self.slots.shorten(self.slots.hold_of(&self.config, *slot), seen);
+                slots.iter().map(of_slot).chain(others).for_each(add);
             }
             Membership::Lone | Membership::Reserved { .. } if is_all => add(self.hold_of_seen(&[])),
             Membership::Lone | Membership::Reserved { .. } => add(self.hold_of_seen(slots)),

@@ -208,6 +208,10 @@ impl Storage for DiskStorage {
         Ok(getrandom::fill(out)?)
     }
 
+    fn copies_on_write(&self, dir: &Path) -> bool {
+        platform::copies_on_write(dir)
+    }
+
     fn mount_id(&self, path: &Path) -> Option<String> {
         super::mount::id_of(path)
     }

@@ -55,7 +55,7 @@ pub struct Faults {
     pub fail_changes: bool,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Disk {
     inodes: Vec<Inode>,
     names: Names,
@@ -155,7 +155,7 @@ fn by_name<'a>(changes: &[&'a NameChange]) -> Vec<Vec<&'a NameChange>> {
     groups
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct Inode {
     seen: Vec<u8>,
     stable: Vec<u8>,
@@ -165,7 +165,7 @@ struct Inode {
     allocated: u64,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 enum Pending {
     Write { offset: usize, bytes: Vec<u8> },
     Length(usize),
@@ -256,6 +256,15 @@ impl MemoryStorage {
         for inode in inodes {
             inode.lose_power(random);
         }
+    }
+
+    /// A separate copy, as it would be after a power loss at this moment.
+    #[cfg(test)]
+    pub(crate) fn after_power_loss(&self, seed: u64) -> Self {
+        let copy = Disk { random: fastrand::Rng::with_seed(seed), ..self.disk().clone() };
+        let copy = Self(Arc::new(Mutex::new(copy)));
+        copy.lose_power();
+        copy
     }
 
     /// Changes the bytes of a file behind everyone's back, as a failing disk does.

@@ -93,6 +93,10 @@ pub trait Storage: Clone + Debug + Send + Sync + 'static {
     fn has_room(&self, dir: &Path, bytes: u64) -> bool {
         self.room(dir).map_or(true, |room| room >= bytes)
     }
+    /// Whether the file system of `dir` needs new space to overwrite data.
+    fn copies_on_write(&self, _dir: &Path) -> bool {
+        false
+    }
     /// Names the running kernel: another after each boot. `None` where it cannot be known.
     fn boot_id(&self) -> Option<String>;
     /// Names the mount of the file system that has `path`: another after it was unmounted. `None` where it cannot be known.

@@ -316,9 +316,9 @@ fn directories_that_cannot_be_used_are_refused_in_one_line_that_says_what_to_do(
         std::fs::write(path.join(name), content).unwrap();
         before
     };
-    let version = replace("VERSION", "carousel 3\n");
+    let version = replace("VERSION", "carousel 4\n");
     let text = message();
-    assert!(text.contains("format 3") && text.contains("reads formats up to 2"), "{text}");
+    assert!(text.contains("format 4") && text.contains("reads formats up to 3"), "{text}");
     replace("VERSION", "caro");
     assert!(message().contains("VERSION is missing or damaged"));
     std::fs::remove_file(path.join("VERSION")).unwrap();

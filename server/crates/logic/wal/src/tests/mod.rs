@@ -5,6 +5,7 @@ mod crash;
 mod damage;
 mod directory;
 mod full;
+mod journal;
 mod spare;
 mod syncing;
 mod transfers;

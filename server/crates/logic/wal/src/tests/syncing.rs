@@ -61,7 +61,7 @@ fn every_second_syncs_what_comes_after_a_quiet_time_at_once_and_then_waits() {
     // The next is due in an hour, unless somebody asks for it.
     let second = log.append(&record(1)).unwrap();
     assert_eq!(log.progress().synced(), first);
-    log.progress().request(second);
+    log.progress().request_sync(second);
     wait(&log, &results, second);
 }
 
@@ -82,7 +82,7 @@ fn without_a_policy_only_requests_and_finished_segments_are_synced() {
     let mut log = create(&storage);
     let (_syncer, results) = start(&log, LONG, SyncPolicy::No);
     let first = log.append(&record(0)).unwrap();
-    log.progress().request(first);
+    log.progress().request_sync(first);
     wait(&log, &results, first);
     let mut end = first;
     for seq in 1..200 {

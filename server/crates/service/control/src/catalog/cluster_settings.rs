@@ -6,52 +6,89 @@
 //! Some settings decide how much memory the data takes. So a member that starts applies the values that it knows before it loads its data.
 
 use std::convert::Infallible;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use carousel_cluster::config::{ClusterState, ConfigCommand, ConfigReply, SettingEdits};
 use carousel_node::NodeView;
+use carousel_protocol::NodeId;
 use carousel_protocol::admin::{ClusterSettings, is_cluster_wide_setting};
-use carousel_settings::scope::COMPRESSION_SETTINGS;
+use carousel_settings::scope::{APPENDFSYNC, COMPRESSION_SETTINGS};
 use carousel_settings::{AppendFsync, Settings, SettingsChange};
 
 use crate::catalog::error::ConfigureError;
 use crate::catalog::local_reads::{ends_local_reads, outlast_leases};
+use crate::catalog::sync_policy::cluster_policy;
 use crate::error::{RequestError, Result};
 use crate::persistence::checkpoint::Checkpoints;
 use crate::run::Control;
 
-/// With a node's id appended, it names a stored entry that is no setting: that node has missed a `CONFIG REWRITE`.
-pub(super) const REWRITE_MARK: &str = "rewrite:";
 /// Of one value that `server-scope cluster` stores.
 const VALUE_BYTES_MAX: usize = 4096;
 
+/// The name of a stored entry that is no setting, but a fact about one node.
+pub(super) fn name_for_node(fact: &str, node: NodeId) -> String {
+    format!("{fact}:{node}")
+}
+
+fn is_setting(name: &str) -> bool {
+    !name.contains(':')
+}
+
+/// Whether a stored value is put in force as it is. [`cluster_policy`] decides about `appendfsync`.
+fn is_plain_setting(name: &str) -> bool {
+    is_setting(name) && name != APPENDFSYNC
+}
+
 pub(crate) struct AppliedSettings {
-    /// The version of the newest stored value that this process has applied.
+    /// The version of the newest state that this process has applied.
     version: tokio::sync::Mutex<u64>,
+    own_sync_policy: OnceLock<AppendFsync>,
     checkpoints: Arc<Checkpoints>,
 }
 
 impl AppliedSettings {
     pub(crate) fn new(checkpoints: Arc<Checkpoints>) -> Self {
-        Self { version: Default::default(), checkpoints }
+        Self { version: Default::default(), own_sync_policy: OnceLock::new(), checkpoints }
+    }
+
+    /// The `appendfsync` that a member had before its cluster's.
+    pub(super) fn own_sync_policy(&self, view: &NodeView) -> AppendFsync {
+        *self.own_sync_policy.get_or_init(|| view.settings().appendfsync)
+    }
+
+    async fn apply_sync_policy(&self, view: &NodeView, state: &ClusterState) {
+        let Some(policy) = cluster_policy(state) else { return };
+        self.own_sync_policy(view);
+        let before = view.settings();
+        if before.appendfsync == policy {
+            return;
+        }
+        let after = Settings { appendfsync: policy, ..Settings::clone(&before) };
+        if let Err(error) = self.checkpoints.prepare_sync_policy(&before, &after).await {
+            return tracing::warn!(
+                "cannot apply the cluster's value of appendfsync: {}",
+                error.without_code()
+            );
+        }
+        let Ok(()) = view.settings.update(|settings| {
+            settings.appendfsync = policy;
+            Ok::<_, Infallible>(())
+        });
+        self.checkpoints.complete_sync_policy(&before).await;
+        tracing::info!("the cluster sets appendfsync to '{}'", policy.name());
     }
 
     pub(crate) async fn apply(&self, view: &NodeView, state: &ClusterState) {
         let mut applied = self.version.lock().await;
+        if state.version <= *applied {
+            return;
+        }
+        self.apply_sync_policy(view, state).await;
         let mut new: Vec<_> = state.settings.iter().collect();
-        new.retain(|(name, stored)| stored.version > *applied && !name.starts_with(REWRITE_MARK));
-        let Some(newest) = new.iter().map(|(_, stored)| stored.version).max() else { return };
-        let relaxed = new
-            .iter()
-            .position(|(name, stored)| *name == "appendfsync" && stored.value != AppendFsync::Always.name());
-        // First, or a start after a power loss would believe that nothing is missing.
-        if let Some(index) = relaxed.filter(|_| view.settings().syncs_every_write())
-            && !matches!(self.checkpoints.on_dir(|dir| dir.note_unsynced()).await, Ok(Ok(())))
-        {
-            tracing::warn!(
-                "cannot apply the cluster's value of appendfsync: the data directory is not writable"
-            );
-            new.remove(index);
+        new.retain(|(name, stored)| stored.version > *applied && is_plain_setting(name));
+        *applied = state.version;
+        if new.is_empty() {
+            return;
         }
         let Ok(()) = view.settings.update(|settings| {
             for (name, stored) in new {
@@ -65,7 +102,6 @@ impl AppliedSettings {
             }
             Ok::<_, Infallible>(())
         });
-        *applied = newest;
         super::compression::update_notes(view);
     }
 }
@@ -73,11 +109,8 @@ impl AppliedSettings {
 /// Puts the stored settings in force for the load of the data. [`AppliedSettings::apply`] applies them again later, and logs them.
 pub(crate) fn apply_before_load(view: &NodeView, state: &ClusterState) {
     let Ok(()) = view.settings.update(|settings| {
-        for (name, stored) in state.settings.iter() {
-            // A change of `appendfsync` must first be recorded in the data directory.
-            if name != "appendfsync" && !name.starts_with(REWRITE_MARK) {
-                let _ = set_stored(view, settings, name, &stored.value);
-            }
+        for (name, stored) in state.settings.iter().filter(|(name, _)| is_plain_setting(name)) {
+            let _ = set_stored(view, settings, name, &stored.value);
         }
         Ok::<_, Infallible>(())
     });
@@ -115,7 +148,7 @@ impl Control {
             self.check_everywhere(&change).await?;
         }
         let state = self.store_settings(edits).await?;
-        let stored = state.settings.iter().filter(|(name, _)| !name.starts_with(REWRITE_MARK));
+        let stored = state.settings.iter().filter(|(name, _)| is_setting(name));
         let mut answer = ClusterSettings::default();
         answer.stored.extend(stored.map(|(name, stored)| (name.clone(), stored.value.clone())));
         Ok(answer)

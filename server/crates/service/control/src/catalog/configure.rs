@@ -56,12 +56,7 @@ impl Control {
             }
             None => None,
         };
-        if before.syncs_every_write() && !after.syncs_every_write() {
-            // First, or a start after a power loss would believe that nothing is missing.
-            self.checkpoints.on_dir(|dir| dir.note_unsynced()).await?.map_err(|error| {
-                RequestError::Configure("appendfsync".into(), ConfigureError::Disk(error))
-            })?;
-        }
+        self.checkpoints.prepare_sync_policy(&before, &after).await?;
         let listens_anew = !after.listens_as(&before);
         let done = match (changed, listens_anew) {
             // Each can fail, and then the other would have to be undone.
@@ -82,6 +77,7 @@ impl Control {
         }
         // On what others have published meanwhile.
         self.view.settings.update(|settings| change.apply(settings)).map_err(RequestError::Reply)?;
+        self.checkpoints.complete_sync_policy(&before).await;
         update_notes(&self.view);
         change.warnings(&after).for_each(|warning| tracing::warn!("{warning}"));
         Ok("OK".into())

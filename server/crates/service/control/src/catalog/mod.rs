@@ -9,5 +9,6 @@ pub(crate) mod functions;
 pub(crate) mod indexes;
 pub(crate) mod local_reads;
 pub(crate) mod scope;
+pub(crate) mod sync_policy;
 pub mod users;
 pub(crate) mod wide_scripts;

@@ -13,11 +13,13 @@ use carousel_cluster::config::{ClusterState, SettingEdits};
 use carousel_cluster::controller::incarnation_of;
 use carousel_node::NodeView;
 use carousel_protocol::NodeId;
-use carousel_settings::scope::{COMPRESSION_SETTINGS, LOCAL_READS, REQUIREPASS, SERVER_SCOPE, is_sharable};
+use carousel_settings::scope::{
+    APPENDFSYNC, COMPRESSION_SETTINGS, LOCAL_READS, REQUIREPASS, SERVER_SCOPE, is_sharable,
+};
 use carousel_settings::{ServerScope, Settings, SettingsChange, password_bytes};
 use serde::{Deserialize, Serialize};
 
-use crate::catalog::cluster_settings::REWRITE_MARK;
+use crate::catalog::cluster_settings::name_for_node;
 use crate::catalog::compression::check_room;
 use crate::catalog::error::ConfigureError;
 use crate::error::{RequestError, Result};
@@ -78,7 +80,7 @@ pub(crate) async fn answer(view: &Arc<NodeView>, question: Question) -> Answer {
 }
 
 impl Control {
-    /// `CONFIG SET` on a port that stands for this node. The scope, compression, local reads and the cluster's password still apply to all nodes.
+    /// `CONFIG SET` on a port that stands for this node. The scope, compression, local reads, `appendfsync` and the cluster's password still apply to all nodes.
     pub(crate) async fn configure_node(&self, change: SettingsChange) -> Result<String> {
         if !self.view.needs_cluster_for(&change) {
             return self.configure(&change).await;
@@ -86,7 +88,7 @@ impl Control {
         let has_scope = self.view.scope.is_cluster() || change.widens_scope();
         let is_shared = |(name, _): &(String, String)| match Settings::live_name(name) {
             Some(REQUIREPASS | SERVER_SCOPE) => has_scope,
-            Some(LOCAL_READS) => true,
+            Some(LOCAL_READS | APPENDFSYNC) => true,
             name => name.is_some_and(|name| COMPRESSION_SETTINGS.contains(&name)),
         };
         let (shared, own): (Vec<_>, Vec<_>) = change.0.into_iter().partition(is_shared);
@@ -279,8 +281,9 @@ impl Control {
     }
 }
 
+/// The stored entry which says that a node has missed a `CONFIG REWRITE`.
 fn rewrite_mark(node: NodeId) -> String {
-    format!("{REWRITE_MARK}{node}")
+    name_for_node("rewrite", node)
 }
 
 fn first_refusal(state: &ClusterState, answers: &BTreeMap<NodeId, Answer>) -> Result<()> {

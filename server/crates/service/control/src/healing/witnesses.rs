@@ -1,4 +1,4 @@
-//! Other members remember how far this node's logs were written, because a disk that loses writes cannot be asked about them.
+//! Other members remember how far this node's logs may have been acknowledged, because a disk that loses writes cannot be asked about them.
 //!
 //! They keep that in memory. A start whose logs end earlier, or whose last run reported a failed log, does not count as whole.
 
@@ -26,15 +26,16 @@ const WITNESSES: usize = 2;
 pub struct LogEnds {
     incarnation: Incarnation,
     /// See [`NodeView::log_ends`].
-    written: BTreeMap<u64, u64>,
+    acknowledged: BTreeMap<u64, u64>,
     has_failed: bool,
 }
 
 impl LogEnds {
     /// Whether the logs that `last_run` has left lack some of its writes. Logs that were rewritten since have other salts.
     fn show_loss(&self, last_run: Incarnation, found: &BTreeMap<u64, u64>) -> bool {
-        let is_short =
-            |(salt, end): (&u64, &u64)| self.written.get(salt).is_some_and(|written| end < written);
+        let is_short = |(salt, end): (&u64, &u64)| {
+            self.acknowledged.get(salt).is_some_and(|acknowledged| end < acknowledged)
+        };
         self.incarnation == last_run && (self.has_failed || found.iter().any(is_short))
     }
 }
@@ -68,7 +69,7 @@ pub(crate) async fn report(group: ConfigGroup, view: Arc<NodeView>, me: NodeId, 
     let mut reported = None;
     loop {
         next_tick(INTERVAL).await;
-        let ends = LogEnds { incarnation, written: view.log_ends(), has_failed: view.has_failed_log() };
+        let ends = LogEnds { incarnation, acknowledged: view.log_ends(), has_failed: view.has_failed_log() };
         // A failure is repeated for the members that restart.
         if reported.as_ref() == Some(&ends) && !ends.has_failed {
             continue;
@@ -111,7 +112,7 @@ mod tests {
             (3, 8, 0, false, false),
             (4, 7, 99, true, false),
         ] {
-            let report = LogEnds { incarnation: Incarnation(3), written: [(7, 100)].into(), has_failed };
+            let report = LogEnds { incarnation: Incarnation(3), acknowledged: [(7, 100)].into(), has_failed };
             assert_eq!(report.show_loss(Incarnation(last_run), &[(salt, end)].into()), is_loss);
         }
     }

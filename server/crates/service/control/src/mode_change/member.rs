@@ -7,11 +7,10 @@ use carousel_cluster::config::ClusterState;
 use carousel_cluster::pieces::Room;
 use carousel_commands::Scope;
 use carousel_node::metrics::process::free_disk_bytes;
-use carousel_node::{NodeView, ShardSender, ToShard, clock};
+use carousel_node::{NodeView, ShardSender, clock};
 use carousel_protocol::NodeId;
 use carousel_protocol::prefixes::Rules;
 use carousel_shard::mode_change::Facts;
-use futures::channel::oneshot;
 use futures::future::try_join_all;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
@@ -21,6 +20,7 @@ use crate::catalog::error::{DatabaseError, MemoryLimit};
 use crate::error::Result;
 use crate::membership::sizes::footprints_here;
 use crate::node_rpc::{NodeReply, NodeRequest, ask, stats_here};
+use crate::persistence::sync::sync_logs;
 use crate::run::Control;
 use crate::tasks::join_all;
 
@@ -163,18 +163,6 @@ pub(crate) async fn await_version(view: &NodeView, version: u64) -> Option<()> {
         }
     };
     timeout(ANSWER_TIMEOUT, arrived).await.ok()
-}
-
-pub(crate) async fn sync_logs(view: &NodeView, shards: &[ShardSender]) -> Option<()> {
-    if !view.settings().appendonly {
-        return Some(());
-    }
-    let sync = |shard: &ShardSender| {
-        let (reply, synced) = oneshot::channel();
-        shard.send(ToShard::Sync(reply));
-        synced
-    };
-    try_join_all(shards.iter().map(sync)).await.ok().map(drop)
 }
 
 pub(super) async fn facts_here(

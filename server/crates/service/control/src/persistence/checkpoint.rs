@@ -24,7 +24,7 @@ use carousel_node::metrics::{CheckpointKind, Totals};
 use carousel_node::{NodeView, ShardSender, ToShard};
 use carousel_wal::storage::Storage as _;
 use carousel_wal::transactions::TransactionId;
-use carousel_wal::{DataDir, DiskStorage, Log, LogOptions, Rewrite};
+use carousel_wal::{DataDir, DataDirError, DiskStorage, Log, LogOptions, Rewrite};
 use futures::channel::oneshot;
 use futures::future::{join, try_join_all};
 use futures::stream::{FuturesUnordered, StreamExt as _};
@@ -46,8 +46,8 @@ const PEAKS_BYTES_MIN: u64 = 16 << 20;
 
 /// See the module.
 pub(crate) struct Checkpoints {
-    view: Arc<NodeView>,
-    shards: Vec<ShardSender>,
+    pub(super) view: Arc<NodeView>,
+    pub(super) shards: Vec<ShardSender>,
     dir: Arc<Mutex<DataDir<DiskStorage>>>,
     is_logged: Arc<AtomicBool>,
     /// Held by the one that is being taken.
@@ -462,9 +462,12 @@ impl Checkpoints {
     async fn take_beside_new_logs(&self) -> Result<Vec<Prepared>, CheckpointError> {
         let shards = self.shards.len() as u16;
         let taken = async {
+            let timer = self.view.sync_times.timer();
             let begin = self.on_dir(move |dir| {
                 dir.set_log_options(LogOptions::of_process(true));
-                dir.begin_behind_checkpoints(shards)
+                let mut rewrite = dir.begin_behind_checkpoints(shards)?;
+                dir.attach_journal(&mut Vec::from_iter(&mut rewrite.logs), timer);
+                Ok::<_, DataDirError>(rewrite)
             });
             let mut rewrite: Rewrite<DiskStorage> = begin.await??;
             self.begin_on_shards(std::mem::take(&mut rewrite.logs)).await?;

@@ -4,3 +4,4 @@ pub(crate) mod checkpoint;
 pub(crate) mod checkpoint_policy;
 pub(crate) mod cut;
 pub(crate) mod error;
+pub(crate) mod sync;

@@ -11,7 +11,7 @@ use carousel_commands::list_locks;
 use carousel_node::ShardSender;
 use carousel_protocol::locks::{ListedLock, LockPage};
 use carousel_protocol::{Database, NodeId, SlotId};
-use carousel_shard::Shard;
+use carousel_shard::{CommitWaitState, Shard};
 use serde::{Deserialize, Serialize};
 
 use super::lock_wire::SentListing;
@@ -21,6 +21,8 @@ use crate::run::Control;
 use crate::tasks::join_all;
 
 const TIMEOUT: Duration = Duration::from_secs(1);
+/// How often a listing checks whether what it shows is committed.
+const COMMIT_POLL: Duration = Duration::from_millis(1);
 /// A shard stops after so many steps, even if they have found only other coordination state.
 const STEPS_MAX: usize = 512;
 /// A shard stops after so many holders and waiters, which bounds the size of its answer.
@@ -91,15 +93,30 @@ impl Listing {
     }
 }
 
+/// A shard's listing, once all that it shows is committed. `None` if that is lost.
+async fn committed_listing(shard: &ShardSender, from: LockCursor, count: usize) -> Option<Listing> {
+    let list = move |core: &mut Shard| (Listing::of_shard(core, from, count), core.holds_of_all());
+    let (listing, mut waits) = shard.ask(list).await.ok()?;
+    while !waits.is_empty() {
+        let still_held = move |core: &mut Shard| {
+            waits.retain(|wait| core.hold_state(*wait) != CommitWaitState::Released);
+            waits.iter().all(|wait| core.hold_state(*wait) == CommitWaitState::Held).then_some(waits)
+        };
+        waits = shard.ask(still_held).await.ok()??;
+        if !waits.is_empty() {
+            tokio::time::sleep(COMMIT_POLL).await;
+        }
+    }
+    Some(listing)
+}
+
 /// The locks of this node's primary slots. `None` if a shard does not answer.
 pub(crate) async fn listing_here(shards: &[ShardSender], cursor: u64, count: usize) -> Option<Listing> {
     let from = LockCursor::of_number(cursor)?;
-    let of_shard = |shard: &ShardSender| {
-        tokio::time::timeout(TIMEOUT, shard.ask(move |core| Listing::of_shard(core, from, count)))
-    };
+    let of_shard = |shard| tokio::time::timeout(TIMEOUT, committed_listing(shard, from, count));
     let mut all = Listing::default();
     for listing in join_all(shards.iter().map(of_shard)).await {
-        all.merge(listing.ok()?.ok()?);
+        all.merge(listing.ok()??);
     }
     Some(all)
 }

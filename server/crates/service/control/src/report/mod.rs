@@ -4,6 +4,7 @@ pub(crate) mod activity;
 pub(crate) mod catch_up;
 mod compression;
 pub(crate) mod databases;
+pub(crate) mod durability;
 pub(crate) mod inspect;
 pub(crate) mod local_reads;
 mod lock_wire;

@@ -46,8 +46,13 @@ struct Draft {
 impl Control {
     pub(crate) async fn status(&self) -> WithDatabases<HealthReport> {
         let state = self.group.state().borrow().clone();
-        let (draft, failed_logs, move_pace, figures) =
-            tokio::join!(self.report(), self.failed_logs(), self.move_pace(), self.database_figures(&state));
+        let (draft, failed_logs, move_pace, figures, disks) = tokio::join!(
+            self.report(),
+            self.failed_logs(),
+            self.move_pace(),
+            self.database_figures(&state),
+            self.disk_reports(&state)
+        );
         let Draft { report, mut notes, answering, filling, full_bytes, keys_to_compress, local_reads } =
             draft;
         notes.extend(memory::notes(&state, &filling, figures.usage()));
@@ -63,6 +68,7 @@ impl Control {
         health.is_standalone = state.databases.is_standalone;
         health.mode_change = state.databases.change.as_ref().map(|change| change.status());
         self.add_problems(&mut health, answering, STATS_TIMEOUT).await;
+        self.add_durability(&mut health, &state, &disks);
         health.not_ready = self.view.unready().map(|reason| reason.summary().into());
         figures.with_health(health, &state)
     }

@@ -75,29 +75,11 @@ impl FoundOnDisk {
     ) -> Result<bool, String> {
         // A member whose memory of the cluster is gone did not start as one, but the group remembers that it ran before.
         let begins_empty = !was_member && incarnation <= Incarnation(1);
-        let whole = begins_empty
-            || {
-                let last = Incarnation(incarnation.0.saturating_sub(1));
-                let dir = self.dir();
-                // The first incarnation comes with the membership, and is noted by the config group.
-                let registration = dir.last_registration().max(Incarnation(self.was_joining.into()));
-                let found = wholeness(dir.previous_run(), dir.last_end(), self.marks, last, registration)
-                    .and(if self.is_loss_witnessed { Err(NotWhole::Witnessed) } else { Ok(()) });
-                if let Err(why) = &found {
-                    tracing::warn!(%why, "this node's copies may lack acknowledged writes until they have caught up");
-                    view.health.gap.get_or_init(|| match (why, dir.previous_run()) {
-                        (NotWhole::Rebooted, Some(run)) if run.is_synced => Gap::Unlikely,
-                        (_, run)
-                            if run.is_none_or(|run| !run.is_whole)
-                                && view.health.is_repairing.load(Ordering::Relaxed) =>
-                        {
-                            Gap::Damage
-                        }
-                        _ => Gap::Recent,
-                    });
-                }
-                found.is_ok()
-            };
+        let gap = if begins_empty { None } else { self.gap(view, incarnation) };
+        if let Some(gap) = gap {
+            view.health.gap.get_or_init(|| gap);
+        }
+        let whole = gap.is_none();
         let mut noted = Vec::with_capacity(shards.len());
         for shard in shards {
             let (reply, done) = oneshot::channel();
@@ -109,12 +91,36 @@ impl FoundOnDisk {
         }
         let mut dir = self.dir();
         let is_logged = self.is_logged.load(Ordering::Relaxed);
-        dir.begin_run(incarnation, is_logged, whole).map_err(|error| error.to_string())?;
+        // Synced copies stay whole on disk, so that a second power loss does no more harm than the first.
+        dir.begin_run(incarnation, is_logged, whole || gap == Some(Gap::Unlikely))
+            .map_err(|error| error.to_string())?;
         if is_logged {
             // Not before: a start that is interrupted leaves the rest to the next.
             dir.forget_cuts().map_err(|error| error.to_string())?;
         }
         Ok(whole)
+    }
+
+    /// What the copies of a member that begins as `incarnation` may lack. `None` if they are whole.
+    fn gap(&self, view: &NodeView, incarnation: Incarnation) -> Option<Gap> {
+        let last = Incarnation(incarnation.0.saturating_sub(1));
+        let dir = self.dir();
+        let run = dir.previous_run();
+        // The first incarnation comes with the membership, and is noted by the config group.
+        let registration = dir.last_registration().max(Incarnation(self.was_joining.into()));
+        let why = match wholeness(run, dir.last_end(), self.marks, last, registration) {
+            Ok(()) | Err(NotWhole::Rebooted) if self.is_loss_witnessed => NotWhole::Witnessed,
+            found => found.err()?,
+        };
+        if why == NotWhole::Rebooted && run.is_some_and(|run| run.is_synced) {
+            tracing::info!(
+                "the last run ended with its machine, and had synced every write that it acknowledged"
+            );
+            return Some(Gap::Unlikely);
+        }
+        tracing::warn!(%why, "this node's copies may lack acknowledged writes until they have caught up");
+        let is_repairing = view.health.is_repairing.load(Ordering::Relaxed);
+        Some(if is_repairing && run.is_none_or(|run| !run.is_whole) { Gap::Damage } else { Gap::Recent })
     }
 
     /// Records that the disk does not keep what it is given, so that no later start believes it. Returns whether that could be
@@ -127,7 +133,7 @@ impl FoundOnDisk {
         noted.is_ok()
     }
 
-    /// Records that every copy has caught up.
+    /// Records that every copy has caught up, and that the logs have that on disk.
     pub(crate) fn note_whole(&mut self) {
         if let Err(error) = self.dir().note_whole() {
             tracing::warn!(%error, "the next start will have to catch up again");

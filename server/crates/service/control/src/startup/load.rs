@@ -62,6 +62,7 @@ pub fn load(
     let shard_count = options.len() as u16;
     let is_logged = view.settings().appendonly;
     let started = Instant::now();
+    dir.replay_journal()?;
     let layout = dir.layout();
     for log in 0..layout.shards {
         view.loading.expect(dir.shard_log(ShardId(log)).bytes()?);
@@ -136,6 +137,8 @@ pub fn load(
             ),
         })?;
     }
+    let mut open: Vec<_> = logs.iter_mut().flatten().map(|(log, _)| log).collect();
+    dir.attach_journal(&mut open, view.sync_times.timer());
     Ok(Loaded { shards, logs, marks })
 }
 

@@ -13,7 +13,7 @@ use carousel_shard::replication::progress::Lag;
 use super::seconds;
 use super::text::Exposition;
 
-/// Buckets of `carousel_commit_wait_seconds`.
+/// Buckets of `carousel_commit_wait_seconds` and `carousel_disk_sync_seconds`.
 const COMMIT_BOUNDS: [(u64, &str); 16] = [
     (25_000, "0.000025"),
     (50_000, "0.00005"),
@@ -218,6 +218,11 @@ fn node(out: &mut Exposition, view: &NodeView, map: &MapView, totals: &Totals) {
         "Time that a batch of replies waited for the log and the write quorum.",
     )
     .histogram(&[], &view.commit_waits(), &COMMIT_BOUNDS, seconds(totals.commit_wait_ns));
+    out.histograms(
+        "carousel_disk_sync_seconds",
+        "Time that the disk took to sync a log, or a batch of the journal.",
+    )
+    .histogram(&[], &view.sync_times.counts(), &COMMIT_BOUNDS, view.sync_times.total().as_secs_f64());
     out.histograms(
         "carousel_request_duration_seconds",
         "Time from the arrival of a request of this node's clients until its reply could leave, also if it was relayed or parked. \

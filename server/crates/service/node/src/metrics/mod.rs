@@ -13,6 +13,7 @@ pub(crate) mod rates;
 mod shard;
 mod sharding_costs;
 mod slowlog;
+mod sync_times;
 
 pub use cluster::ClusterStats;
 pub use cluster_counters::{ClusterCounters, Collected, Figures, Ledger};
@@ -26,3 +27,4 @@ pub use rates::Rates;
 pub use shard::{CommandTotals, Counter, Greatest, ShardMetrics, Totals, databases_of};
 pub use sharding_costs::{Cost, CostsByPrefix, UsedPrefixes};
 pub use slowlog::{SlowEntry, SlowLog, revealed, shown_args};
+pub use sync_times::SyncTimes;

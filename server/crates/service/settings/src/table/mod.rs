@@ -66,10 +66,11 @@ pub const TABLE: &[SettingSpec] = &[
          checkpoint, if there is one; see `save`. Changing this at run time does not change `save`, and is \
          refused on a member of a cluster.",
     ),
-    live("appendfsync", "everysec", choice!(appendfsync, AppendFsync)).doc(
+    live("appendfsync", "always", choice!(appendfsync, AppendFsync)).doc(
         "When the log is synced to disk. `always` syncs before each acknowledgement, `everysec` within a \
          second, and `no` leaves it to the kernel. A crash of the process loses nothing in any mode. A \
-         power loss loses up to a second of writes with `everysec`, and more with `no`.",
+         power loss loses up to a second of writes with `everysec`, and more with `no`. A cluster has one \
+         value: the one that `CONFIG SET` has stored, or else the strictest in its members' files.",
     ),
     live("cross-slot", "auto", choice!(cross_slot, CrossSlot)).doc(
         "Whether a command or transaction may use keys of several slots. `auto` allows it while the \

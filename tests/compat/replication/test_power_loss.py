@@ -1,4 +1,4 @@
-"""Sessions and their locks end after a start that may have lost writes, and only then."""
+"""What survives a power loss. Sessions and their locks end after a start that may have lost writes, and only then."""
 
 import uuid
 
@@ -14,7 +14,7 @@ pytestmark = pytest.mark.usefixtures("remove_nodes")
 TTL_MS = 600_000
 #: Enough for every shard of three nodes.
 LOCKS = [f"lock{number}" for number in range(24)]
-ALWAYS = ["--appendfsync", "always"]
+EVERYSEC = ["--appendfsync", "everysec"]
 
 
 def stop(nodes):
@@ -26,7 +26,10 @@ def reboot(nodes):
     """From its next start on, each node sees another boot id."""
     for node in nodes:
         boot_id = node.directory.with_suffix(".boot")
+        has_rebooted = boot_id.exists()
         boot_id.write_text(f"{uuid.uuid4()}\n")
+        if has_rebooted:
+            continue
         script = 'mount --bind "$0" /proc/sys/kernel/random/boot_id && exec "$@"'
         node.argv[:0] = ["unshare", "--map-root-user", "--mount", "sh", "-c", script, str(boot_id)]
 
@@ -41,10 +44,21 @@ def lose_power(nodes):
     reboot(nodes)
 
 
-def relax_syncs_and_lose_power(nodes):
-    for policy in ("everysec", "always"):
+def lose_power_under(policy):
+    def outage(nodes):
         assert ask(nodes[0].port, "CONFIG", "SET", "appendfsync", policy) == "OK"
+        lose_power(nodes)
+
+    return outage
+
+
+def lose_power_twice(nodes):
+    """The second time, two nodes have begun their runs, and still wait for the third."""
     lose_power(nodes)
+    harness.start_all(nodes[:2])
+    eventually("the node has begun", lambda: "had synced every write" in healing.log(nodes[0]))
+    healing.kill(nodes[:2])
+    reboot(nodes[:2])
 
 
 def kill_and_hide_mounts(nodes):
@@ -102,12 +116,15 @@ def fates_after(outage, nodes):
         pytest.param([], healing.kill, "kept", id="kill"),
         pytest.param([], kill_and_bind_mount, "kept", id="kill in a container"),
         pytest.param([], kill_and_hide_mounts, "kept", id="kill on an unknown volume"),
-        pytest.param(["--volume-may-detach", "yes"], kill_and_hide_mounts, "ended", id="kill on a detachable volume"),
+        pytest.param(
+            [*EVERYSEC, "--volume-may-detach", "yes"], kill_and_hide_mounts, "ended", id="kill on a detachable volume"
+        ),
         pytest.param([], stop, "kept", id="clean stop"),
         pytest.param([], stop_and_reboot, "kept", id="clean reboot"),
-        pytest.param([], lose_power, "ended", id="power loss under everysec"),
-        pytest.param(ALWAYS, lose_power, "kept", id="power loss under always"),
-        pytest.param(ALWAYS, relax_syncs_and_lose_power, "ended", id="power loss after a time under everysec"),
+        pytest.param([], lose_power, "kept", id="power loss"),
+        pytest.param(EVERYSEC, lose_power, "ended", id="power loss under everysec"),
+        pytest.param([], lose_power_under("everysec"), "ended", id="power loss after a change to everysec"),
+        pytest.param(EVERYSEC, lose_power_under("always"), "kept", id="power loss after a change to always"),
         pytest.param(["--appendonly", "no"], save_and_kill, "ended", id="kill without a log"),
     ],
 )
@@ -121,7 +138,7 @@ def test_ended_sessions_do_not_return_at_the_next_start(tmp_path):
         harness.start_all(nodes)
         healing.kill(nodes)
 
-    assert fates_after(lose_power_and_crash, [healing.lone(tmp_path).start()]) == {"ended"}
+    assert fates_after(lose_power_and_crash, [healing.lone(tmp_path, *EVERYSEC).start()]) == {"ended"}
 
 
 def test_ended_sessions_do_not_return_from_a_checkpoint(tmp_path):
@@ -134,11 +151,63 @@ def test_ended_sessions_do_not_return_from_a_checkpoint(tmp_path):
     assert fates_after(crash_and_stop, [node.start()]) == {"ended"}
 
 
-@pytest.mark.parametrize(
-    ("under_always", "expected"), [(3, "kept"), (2, "ended"), pytest.param(0, "ended", marks=pytest.mark.long)]
-)
-def test_a_cluster_keeps_sessions_through_a_power_loss_only_if_all_nodes_synced(tmp_path, under_always, expected):
+def cluster_with(tmp_path, under_everysec):
     nodes = healing.prepare(tmp_path)
-    for node in nodes[:under_always]:
-        node.argv += ALWAYS
-    assert fates_after(lose_power, healing.form(nodes)) == {expected}
+    for node in nodes[:under_everysec]:
+        node.argv += EVERYSEC
+    healing.form(nodes)
+    policy = "everysec" if under_everysec == len(nodes) else "always"
+    eventually("all nodes have one policy", lambda: policies(nodes) == {policy})
+    return nodes
+
+
+def policies(nodes):
+    return {ask(node.port, "CONFIG", "GET", "appendfsync")[1] for node in nodes}
+
+
+@pytest.mark.parametrize(
+    ("under_everysec", "outage", "expected"),
+    [
+        pytest.param(0, lose_power_twice, "kept", id="two power losses"),
+        pytest.param(2, lose_power, "kept", id="one file asks for always"),
+        pytest.param(3, lose_power, "ended", id="all files ask for everysec"),
+        pytest.param(3, lose_power_under("always"), "kept", id="a change to always"),
+        pytest.param(0, lose_power_under("no"), "ended", id="a change to no", marks=pytest.mark.long),
+    ],
+)
+def test_a_cluster_keeps_sessions_through_a_power_loss_only_if_it_synced(tmp_path, under_everysec, outage, expected):
+    assert fates_after(outage, cluster_with(tmp_path, under_everysec)) == {expected}
+
+
+def test_two_of_three_nodes_serve_everything_after_a_blackout(tmp_path):
+    *returning, _ = nodes = cluster_with(tmp_path, 0)
+    data = healing.write(nodes[0], healing.dataset("before"))
+    holders = {lock: try_lock(nodes[0], lock) for lock in LOCKS}
+    lose_power(nodes)
+    harness.start_all(returning)
+    assert {fate(nodes[0], lock, *holder) for lock, holder in holders.items()} == {"kept"}
+    healing.assert_served(nodes[1], data)
+    assert not any("too few intact copies" in healing.log(node) for node in returning)
+
+
+def test_status_says_what_a_write_survives_and_a_stored_policy_outlives_restarts(tmp_path):
+    first, second, _ = nodes = cluster_with(tmp_path, 0)
+    assert "is on disk at 2 nodes, and survives a power loss of all nodes" in harness.admin(first, "status")
+    assert ask(second.port, "CONFIG", "SET", "appendfsync", "everysec") == "OK"
+    assert policies(nodes) == {"everysec"}
+    assert not healing.status(first)["durability"]["survives_power_loss"]
+    first.stop()
+    first.start()
+    harness.settled(nodes)
+    assert policies(nodes) == {"everysec"}
+    harness.admin(first, "config", "unset", "appendfsync")
+    assert policies(nodes) == {"always"}
+
+
+def test_a_member_without_a_log_among_durable_ones_is_a_problem(tmp_path):
+    first, _, cache = nodes = cluster_with(tmp_path, 0)
+    cache.stop()
+    cache.argv += ["--appendonly", "no"]
+    cache.start()
+    eventually("the member is named", lambda: (cache.id, "no-log") in healing.problems(first))
+    assert not healing.status(nodes[1])["durability"]["survives_power_loss"]

@@ -30,6 +30,8 @@ SETTINGS: dict[str, tuple[object, ...]] = {
 }
 LIMITS: dict[str, tuple[object, ...]] = {
     "CAROUSEL_PLANTED_SEGMENT_BYTES": (None, 32_768),
+    # The smaller one has 7 blocks, and takes writes of up to 1 KiB.
+    "CAROUSEL_PLANTED_JOURNAL_BYTES": (32_768, 32_768, 262_144),
     "CAROUSEL_PLANTED_CHUNK_BYTES": (None, 300),
     "CAROUSEL_PLANTED_TAIL_BYTES": (None, None, 20_000),
     "CAROUSEL_PLANTED_PIECES": (None, 2, 3, 3),
@@ -132,6 +134,12 @@ class Deployment:
     @property
     def syncs_every_write(self) -> bool:
         return self.is_logged and self.settings["appendfsync"] == "always"
+
+    def make_durable(self) -> None:
+        defaults = {"appendonly": "yes", "appendfsync": "always"}
+        self.settings |= defaults
+        for node in self.nodes:
+            node.settings |= defaults
 
     def turn_local_reads_on(self) -> None:
         """Few reads are sent, so the replicas ask for leases at the first. With 1, writes make them give those back."""

@@ -20,6 +20,8 @@ from witnesses import WITNESSES, Stage
 # The workloads use the databases below this one.
 FIRST_UNUSED_DATABASE = 6
 FLUSHING_S_MAX = 15
+# After a blackout, a majority waits some seconds for the other members.
+BLACKOUT_RECOVERY_S = 6
 
 
 @dataclass(frozen=True)
@@ -94,12 +96,32 @@ async def stop(scene: Scene) -> None:
     await restart(scene, nodes)
 
 
-async def power_loss(scene: Scene) -> None:
-    nodes = victims(scene, "power loss", may_be_several=scene.deployment.syncs_every_write)
+async def cut_power(scene: Scene, nodes: list[Node]) -> None:
     await asyncio.gather(*(die(scene, node) for node in nodes))
     for node in nodes:
         node.disk.lose_power(scene.dice)
         node.host.booted_ns = CONTROLS.now_ns - 5 * SECOND
+
+
+async def power_loss(scene: Scene) -> None:
+    """Nodes that sync every write may lose power together, again during their start, and one of them may return late."""
+    is_durable = scene.deployment.syncs_every_write
+    nodes = victims(scene, "power loss", may_be_several=is_durable)
+    await cut_power(scene, nodes)
+    if is_durable and scene.dice.random() < 0.3:
+        for node in nodes:
+            node.start()
+        scene.burst()
+        await asyncio.sleep(scene.dice.uniform(0, scene.dice.choice((0.05, 1.5))))
+        tell(f"second power loss: {nodes}")
+        await cut_power(scene, nodes)
+    if len(nodes) > 1 and scene.dice.random() < 0.4:
+        late = nodes.pop()
+        tell(f"{late} returns late")
+        await restart(scene, nodes)
+        await asyncio.sleep(BLACKOUT_RECOVERY_S)
+        await outage(scene)
+        nodes = [late]
     await restart(scene, nodes)
 
 

@@ -44,6 +44,8 @@ CHEAP: dict[str, Callable[[Scene], Workload]] = {
 }
 # `--only` takes this name too. Otherwise every second cluster has the setting.
 LOCAL_READS = "local-reads"
+# With this name in `--only`, all nodes sync every write.
+DURABLE = "durable"
 RUN_LIMIT_S = 600
 
 
@@ -53,6 +55,8 @@ class Run:
         self.tasks: list[asyncio.Task[None]] = []
         shapes = {shape: weight for shape, weight in SHAPES.items() if shape != "lone" or LOCAL_READS not in only}
         self.deployment = Deployment(self.dice, self.choose(shapes), planted_bug)
+        if DURABLE in only:
+            self.deployment.make_durable()
         has_local_reads = self.deployment.is_cluster and (LOCAL_READS in only or SEED % 2 == 0)
         if has_local_reads:
             self.deployment.turn_local_reads_on()
@@ -178,7 +182,7 @@ def main() -> None:
     parser.add_argument("--only", type=lambda text: set(text.split(",")), default=set())
     parser.add_argument("--plant")
     options = parser.parse_args()
-    known = [*SHAPES, *LEDGERS, *OTHERS, *CHEAP, *OPERATIONS, *FAULTS, LOCAL_READS]
+    known = [*SHAPES, *LEDGERS, *OTHERS, *CHEAP, *OPERATIONS, *FAULTS, LOCAL_READS, DURABLE]
     if unknown := options.only.difference(known):
         parser.error(f"unknown names {sorted(unknown)}: choose from {', '.join(known)}")
     # Slow scripts and failing disks cause these refusals too.

@@ -47,7 +47,7 @@ resources:
   requests: { cpu: "1", memory: 2Gi }
   limits: { memory: 2Gi }
 
-# More settings of the server, such as `appendfsync: always`. A change restarts the nodes one at a time.
+# More settings of the server, such as `appendfsync: everysec`. A change restarts the nodes one at a time.
 # With `standalone`, add `server-scope: cluster`. The cluster stores that value: see docs/operate/server-scope.md.
 settings: {}
 

@@ -26,6 +26,7 @@ final class Relay implements AutoCloseable {
     volatile Observer observer = (request, reply) -> { };
     private final ServerSocket listener = new ServerSocket(PORT, 1024, InetAddress.getByName(HOST));
     private final List<Socket> sockets = new CopyOnWriteArrayList<>();
+    private final CompletableFuture<Void> acceptingEnded = new CompletableFuture<>();
     private volatile CompletableFuture<Void> gate = CompletableFuture.completedFuture(null);
 
     interface Observer {
@@ -67,14 +68,20 @@ final class Relay implements AutoCloseable {
     }
 
     Relay() throws IOException {
-        Support.inThread(() -> {
+        Support.inThread(this::acceptLinks);
+    }
+
+    private Void acceptLinks() throws IOException {
+        try {
             while (true) {
                 Link link = new Link(listener.accept());
                 accepted.incrementAndGet();
                 Support.inThread(link::passRequests);
                 Support.inThread(link::passReplies);
             }
-        });
+        } finally {
+            acceptingEnded.complete(null);
+        }
     }
 
     String uri() {
@@ -99,6 +106,8 @@ final class Relay implements AutoCloseable {
     @Override
     public void close() throws IOException {
         listener.close();
+        // The port is free only when the thread has left `accept`.
+        acceptingEnded.join();
         breakConnections();
         resume();
     }

@@ -193,6 +193,20 @@ mod tests {
     }
 
     #[test]
+    fn what_a_transaction_has_seen_shortens_no_later_wait() {
+        let begins: [fn(&mut Shard); 2] = [Shard::collect, |_| {}];
+        for begin in begins {
+            let mut home = leading_home();
+            home.0.begin_inline(NOW, &[SLOT], false).unwrap();
+            waits_at(NOW, &mut home, "GET other");
+            assert_eq!(home.0.end_inline(NOW, (&[SLOT], false), room), []);
+            waits_at(NOW, &mut home, "SET open 1");
+            begin(&mut home.0);
+            assert_eq!(home.0.end_inline(NOW, (&[SLOT], false), room).len(), 1);
+        }
+    }
+
+    #[test]
     fn a_read_waits_for_the_removal_of_a_key_that_it_has_found_expired() {
         let mut home = leading_home();
         let later = Now { unix_ms: NOW.unix_ms + 2000, ..NOW };

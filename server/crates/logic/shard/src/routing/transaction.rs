@@ -144,7 +144,7 @@ impl Shard {
         // Slots that are only watched need this too.
         self.confirm_without_lease(slots);
         self.collect();
-        self.seen_inline = if slots.len() == 1 { Seen::Nothing } else { Seen::Everything };
+        self.seen_inline = Seen::Nothing;
         Ok(())
     }
 
@@ -155,8 +155,9 @@ impl Shard {
         (slots, is_all): (&[SlotId], bool),
         reserve_log: impl LogReservation,
     ) -> Vec<CommitWait> {
-        self.is_collecting = false;
-        let seen = if is_all || !self.effects.is_empty() { Seen::Everything } else { self.seen_inline };
+        let has_only_read = std::mem::take(&mut self.is_collecting) && self.effects.is_empty();
+        let seen =
+            if has_only_read && !is_all && slots.len() == 1 { self.seen_inline } else { Seen::Everything };
         self.record_having_seen(if is_all { &[] } else { slots });
         let mut waits = Vec::new();
         let mut add = |wait| waits.extend((wait != CommitWait::None).then_some(wait));
@@ -178,6 +179,7 @@ impl Shard {
     pub fn collect(&mut self) {
         self.close_revisions();
         self.is_collecting = true;
+        self.seen_inline = Seen::Everything;
     }
 
     /// Makes the next change of coordination state take a new revision, unless it joins a record that is being collected.

@@ -47,9 +47,24 @@ def lose_power(nodes):
 def lose_power_under(policy):
     def outage(nodes):
         assert ask(nodes[0].port, "CONFIG", "SET", "appendfsync", policy) == "OK"
+        if policy == "always":
+            await_record_of_syncs(nodes)
         lose_power(nodes)
 
     return outage
+
+
+def await_record_of_syncs(nodes):
+    """On a slow disk, the record follows the reply."""
+    runs = [node.directory / "run" for node in nodes]
+    eventually("the nodes record that they sync", lambda: all("synced true" in run.read_text() for run in runs))
+
+
+def lose_power_after_a_refused_change(nodes):
+    for node in nodes:
+        assert isinstance(ask(node.port, "CONFIG", "SET", "appendonly", "no"), Error)
+    await_record_of_syncs(nodes)
+    lose_power(nodes)
 
 
 def lose_power_twice(nodes):
@@ -169,6 +184,7 @@ def policies(nodes):
     ("under_everysec", "outage", "expected"),
     [
         pytest.param(0, lose_power_twice, "kept", id="two power losses"),
+        pytest.param(0, lose_power_after_a_refused_change, "kept", id="a refused change"),
         pytest.param(2, lose_power, "kept", id="one file asks for always"),
         pytest.param(3, lose_power, "ended", id="all files ask for everysec"),
         pytest.param(3, lose_power_under("always"), "kept", id="a change to always"),

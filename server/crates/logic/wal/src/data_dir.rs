@@ -484,26 +484,46 @@ impl<S: Storage> DataDir<S> {
         is_logged: bool,
         is_whole: bool,
     ) -> Result<(), DataDirError> {
+        self.write_run(RunRecord { is_whole, ..self.new_run(incarnation, is_logged) })
+    }
+
+    /// As [`Self::begin_run`], after a run that had synced every write when it lost power. So a second power loss does no more harm.
+    pub fn begin_presumed_run(
+        &mut self,
+        incarnation: Incarnation,
+        is_logged: bool,
+    ) -> Result<(), DataDirError> {
+        self.write_run(RunRecord {
+            is_whole: true,
+            is_presumed: true,
+            ..self.new_run(incarnation, is_logged)
+        })
+    }
+
+    fn new_run(&self, incarnation: Incarnation, is_logged: bool) -> RunRecord {
         // Who keeps no log has repaired none: those that a power loss has torn are still to be read as such.
         let leaves_torn = !is_logged && self.last_end == LastEnd::OtherBoot;
         let boot_id = self.boot_id.clone().filter(|_| !leaves_torn);
-        let state = RunState::Running;
-        self.write_run(RunRecord {
+        RunRecord {
             incarnation,
             boot_id,
             mount_id: self.mount_id.clone(),
             is_logged,
-            is_whole,
+            is_whole: false,
+            is_presumed: false,
             is_synced: self.is_synced,
-            state,
+            state: RunState::Running,
             log_ends: None,
-        })
+        }
     }
 
     /// Records that all copies have caught up, so that they hold all that the node acknowledged. Until then the
     /// restart of a start that was not whole is not whole either.
     pub fn note_whole(&mut self) -> Result<(), DataDirError> {
-        self.change_run(|run| run.is_whole = true)
+        self.change_run(|run| {
+            run.is_whole = true;
+            run.is_presumed = false;
+        })
     }
 
     /// Sets [`RunRecord::is_synced`] for this process, durably if its run has begun.

@@ -23,7 +23,9 @@ pub struct RunRecord {
     pub is_logged: bool,
     /// Whether all its copies hold all that the node acknowledged.
     pub is_whole: bool,
-    /// All that it acknowledged is on disk: it has had `appendfsync always` throughout, or kept no log and saved everything at its stop.
+    /// They are whole only if the disk has kept what was synced before a power loss. They have not caught up since.
+    pub is_presumed: bool,
+    /// All that it acknowledged is on disk: it has `appendfsync always` and has synced all earlier writes, or kept no log and saved everything at its stop.
     pub is_synced: bool,
     /// How far it came.
     pub state: RunState,
@@ -57,6 +59,7 @@ impl RunRecord {
             .with("mount", self.mount_id.as_deref().unwrap_or_default())
             .with("logged", self.is_logged)
             .with("whole", self.is_whole)
+            .with("presumed", self.is_presumed)
             .with("synced", self.is_synced)
             .with("state", state);
         let Some((generation, ends)) = &self.log_ends else { return facts.encode() };
@@ -78,6 +81,7 @@ impl RunRecord {
             mount_id: facts.get("mount").filter(|id| !id.is_empty()).map(String::from),
             is_logged: facts.parse("logged")?,
             is_whole: facts.parse("whole")?,
+            is_presumed: facts.parse("presumed").unwrap_or(false),
             is_synced: facts.parse("synced").unwrap_or(false),
             state: RunState::ALL.iter().find(|(_, name)| *name == state)?.0,
         })
@@ -174,16 +178,16 @@ pub fn wholeness(
     if logs.started < Some(previous.incarnation) {
         return Err(NotWhole::OldLogs);
     }
-    if last_end == LastEnd::SameBoot {
-        return Ok(());
+    if last_end != LastEnd::SameBoot {
+        if previous.state != RunState::Stopped {
+            return Err(NotWhole::Rebooted);
+        }
+        if logs.stopped_cleanly != Some(previous.incarnation) {
+            return Err(NotWhole::OldLogs);
+        }
     }
-    if previous.state != RunState::Stopped {
-        return Err(NotWhole::Rebooted);
-    }
-    if logs.stopped_cleanly != Some(previous.incarnation) {
-        return Err(NotWhole::OldLogs);
-    }
-    Ok(())
+    // A further restart removes no doubt about a power loss.
+    if previous.is_presumed { Err(NotWhole::Rebooted) } else { Ok(()) }
 }
 
 #[cfg(test)]
@@ -200,6 +204,7 @@ mod tests {
             mount_id: Some("7".into()),
             is_logged: true,
             is_whole: true,
+            is_presumed: false,
             is_synced: false,
             state,
             log_ends,
@@ -214,7 +219,7 @@ mod tests {
     fn a_run_record_reads_back() {
         for (state, _) in RunState::ALL {
             for boot_id in [None, Some("1b4e28ba-2fa1".to_owned())] {
-                let record = RunRecord { boot_id, is_logged: false, ..record(state) };
+                let record = RunRecord { boot_id, is_logged: false, is_presumed: true, ..record(state) };
                 assert_eq!(RunRecord::decode(record.encode().as_bytes()), Some(record));
             }
         }
@@ -278,6 +283,7 @@ mod tests {
         assert_eq!(whole(&record(RunState::SyncFailed)), Err(NotWhole::SyncFailed));
         let run = record(RunState::Stopped);
         assert_eq!(whole(&RunRecord { is_whole: false, ..run.clone() }), Err(NotWhole::WasNotWhole));
+        assert_eq!(whole(&RunRecord { is_presumed: true, ..run.clone() }), Err(NotWhole::Rebooted));
         assert_eq!(whole(&RunRecord { is_logged: false, ..run.clone() }), Err(NotWhole::NotLogged));
         assert_eq!(
             wholeness(Some(&run), LastEnd::SameBoot, marks(4, None), FIVE, FIVE),

@@ -64,17 +64,19 @@ impl AppliedSettings {
             return;
         }
         let after = Settings { appendfsync: policy, ..Settings::clone(&before) };
-        if let Err(error) = self.checkpoints.prepare_sync_policy(&before, &after).await {
-            return tracing::warn!(
-                "cannot apply the cluster's value of appendfsync: {}",
-                error.without_code()
-            );
-        }
+        let relaxation = match self.checkpoints.prepare_sync_policy(&before, &after).await {
+            Ok(relaxation) => relaxation,
+            Err(error) => {
+                let why = error.without_code();
+                return tracing::warn!("cannot apply the cluster's value of appendfsync: {why}");
+            }
+        };
         let Ok(()) = view.settings.update(|settings| {
             settings.appendfsync = policy;
             Ok::<_, Infallible>(())
         });
-        self.checkpoints.complete_sync_policy(&before).await;
+        drop(relaxation);
+        self.checkpoints.complete_sync_policy().await;
         tracing::info!("the cluster sets appendfsync to '{}'", policy.name());
     }
 

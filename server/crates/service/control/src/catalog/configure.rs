@@ -56,7 +56,7 @@ impl Control {
             }
             None => None,
         };
-        self.checkpoints.prepare_sync_policy(&before, &after).await?;
+        let relaxation = self.checkpoints.prepare_sync_policy(&before, &after).await?;
         let listens_anew = !after.listens_as(&before);
         let done = match (changed, listens_anew) {
             // Each can fail, and then the other would have to be undone.
@@ -66,7 +66,23 @@ impl Control {
             // Somebody else has done it meanwhile.
             (_, false) => Ok(()),
         };
-        done.map_err(refuse)?;
+        let published = done.map_err(refuse).and_then(|()| self.publish_change(change, tls, secret));
+        drop(relaxation);
+        if before.syncs_every_write() != after.syncs_every_write() {
+            self.checkpoints.complete_sync_policy().await;
+        }
+        published?;
+        update_notes(&self.view);
+        change.warnings(&after).for_each(|warning| tracing::warn!("{warning}"));
+        Ok("OK".into())
+    }
+
+    fn publish_change(
+        &self,
+        change: &SettingsChange,
+        tls: Option<TlsConfig>,
+        secret: Option<Secret>,
+    ) -> Result<()> {
         if let Some(tls) = tls {
             self.view.tls.publish(tls);
             tracing::info!("loaded the TLS configuration; it applies to new connections");
@@ -76,11 +92,7 @@ impl Control {
             tracing::info!("loaded the cluster secret; it applies to new connections");
         }
         // On what others have published meanwhile.
-        self.view.settings.update(|settings| change.apply(settings)).map_err(RequestError::Reply)?;
-        self.checkpoints.complete_sync_policy(&before).await;
-        update_notes(&self.view);
-        change.warnings(&after).for_each(|warning| tracing::warn!("{warning}"));
-        Ok("OK".into())
+        self.view.settings.update(|settings| change.apply(settings)).map_err(RequestError::Reply)
     }
 
     /// Loads renewed certificates, every `tls-auto-reload-interval`.

@@ -61,6 +61,8 @@ pub(crate) struct Checkpoints {
     /// The most memory that each shard has had since then.
     peaks: Vec<AtomicU64>,
     retry: Mutex<Retry>,
+    /// How often `appendfsync always` was about to end. It is held until the settings have changed.
+    pub(super) relaxations: tokio::sync::Mutex<u64>,
     /// The number of attempts so far.
     count: AtomicU64,
 }
@@ -97,6 +99,7 @@ impl Checkpoints {
         Arc::new(Self {
             view,
             shards,
+            relaxations: Default::default(),
             dir,
             is_logged,
             running: tokio::sync::Mutex::new(()),

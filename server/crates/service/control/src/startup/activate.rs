@@ -91,9 +91,11 @@ impl FoundOnDisk {
         }
         let mut dir = self.dir();
         let is_logged = self.is_logged.load(Ordering::Relaxed);
-        // Synced copies stay whole on disk, so that a second power loss does no more harm than the first.
-        dir.begin_run(incarnation, is_logged, whole || gap == Some(Gap::Unlikely))
-            .map_err(|error| error.to_string())?;
+        let recorded = match gap {
+            Some(Gap::Unlikely) => dir.begin_presumed_run(incarnation, is_logged),
+            _ => dir.begin_run(incarnation, is_logged, whole),
+        };
+        recorded.map_err(|error| error.to_string())?;
         if is_logged {
             // Not before: a start that is interrupted leaves the rest to the next.
             dir.forget_cuts().map_err(|error| error.to_string())?;

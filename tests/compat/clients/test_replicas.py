@@ -138,7 +138,7 @@ def test_stackexchange_redis_sees_a_standalone_replica(nodes):
 def test_the_proxy_port_counts_the_replicas_of_all_kinds_of_writes(nodes, database):
     with Client(nodes[0].proxy_port, database) as client:
         count, (local, _) = client.pipeline(["WAIT", 0, 0], ["WAITAOF", 0, 0, 0])
-        assert count in (0, 1, 2) and local == 0
+        assert count in (0, 1, 2) and local in (0, 1)
         script = ["EVAL", "return redis.call('SET', KEYS[1], 1)", 1, "lock"]
         for writes in ([script], [["MSET", "a", 1, "b", 2, "c", 3]], multi(["INCR", "a"], ["INCR", "b"]), []):
             assert client.pipeline(*writes, ["WAIT", 2, 0])[-1] == 2

@@ -529,7 +529,7 @@ SESSIONS = {
         CONFIG SET maxclients
         CONFIG SET nosuch 1
         CONFIG GET nosuch
-        CONFIG GET appendfsync
+        CONFIG GET appendfilename
         CONFIG RESETSTAT
         RESET
         PING

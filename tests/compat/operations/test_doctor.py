@@ -46,10 +46,10 @@ def test_a_good_cluster_has_no_problem_until_a_node_differs(mode):
 
         with harness.Raw(odd.port) as raw:
             raw.call("CLIENT", "FORWARD", "CLUSTER")
-            raw.call("CONFIG", "SET", "appendfsync", "no", "masterauth", "hush", "lua-time-limit", 7)
+            raw.call("CONFIG", "SET", "timeout", 600, "masterauth", "hush", "lua-time-limit", 7)
         assert doctor(first) == [("settings", [odd.address])] * 3
         text = harness.try_admin(first, "doctor").stdout
-        assert f"'no' on {odd.address}" in text and "masterauth" in text and "hush" not in text
+        assert f"'600' on {odd.address}" in text and "masterauth" in text and "hush" not in text
 
 
 def test_one_zone_is_a_problem_and_a_hung_node_is_named():

@@ -74,6 +74,9 @@ def data_files(node, kind):
 
 def damage(node, kind, harm, rng):
     """Destroys bytes that the node needs, and returns their file."""
+    # It would repair the latest writes.
+    for journal in node.directory.glob("log-*/journal*"):
+        journal.unlink()
     path = rng.choice(data_files(node, kind))
     offsets = [found.start() for found in re.finditer(DATA_FILES[kind][1], used_bytes(path))]
     # The database also has outdated pages, and any of the matches may be the current one.

@@ -101,7 +101,7 @@ def test_wait_counts_a_write_whose_slot_has_left_the_node(make_cluster):
         admin(other, "migrate", "--slots", str(crc_hqx(key.encode(), 0) % 16384), "--to", other.address, "--wait")
         eventually("the slot has left", lambda: raw.call("GET", key).startswith(b"-MOVED"))
         # The node's other slots would sync on both replicas. Of this one it can no longer know, so it does not wait.
-        assert raw.call("WAITAOF", 0, 2, 0) == b"*2\r\n:0\r\n:0\r\n"
+        assert raw.call("WAITAOF", 0, 2, 0) in (b"*2\r\n:0\r\n:0\r\n", b"*2\r\n:1\r\n:0\r\n")
 
 
 def test_quorums_change_and_the_copies_stay_equal(make_cluster):

@@ -274,7 +274,8 @@ async fn a_lone_node_begins_empty_without_what_is_damaged() {
 
 #[tokio::test]
 async fn a_torn_end_of_a_log_is_cut_and_said() {
-    let mut server = Server::start_new(&[]).await;
+    // A journal would repair the log.
+    let mut server = Server::start_new(&[("appendfsync", "everysec")]).await;
     let mut raw = server.raw().await;
     for n in 0..100 {
         raw.call(&format!("SET key:{n} value:{n}")).await;

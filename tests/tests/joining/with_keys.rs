@@ -37,8 +37,11 @@ async fn assert_has_all_keys(cluster: &Cluster) {
 
 #[tokio::test]
 async fn the_keys_are_spread_while_their_clients_see_no_error_and_outlive_their_first_node() {
-    let holder = holder(&[("shards", "2"), ("appendonly", "no"), ("handover-timeout", "30000")]).await;
-    let [first, third] = started([Server::new(&[]), Server::new(&[])]).await;
+    // Among durable members, one without a log would be a problem.
+    let policy = ("appendfsync", "everysec");
+    let holder =
+        holder(&[("shards", "2"), ("appendonly", "no"), ("handover-timeout", "30000"), policy]).await;
+    let [first, third] = started([Server::new(&[policy]), Server::new(&[policy])]).await;
     let addresses = [&first, &holder, &third].map(Server::address);
     let is_created = Cell::new(false);
     let mut raw = holder.raw().await;

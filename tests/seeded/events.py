@@ -104,7 +104,7 @@ async def cut_power(scene: Scene, nodes: list[Node]) -> None:
 
 
 async def power_loss(scene: Scene) -> None:
-    """Nodes that sync every write may lose power together, again during their start, and one of them may return late."""
+    """Nodes that sync every write may lose power together, again during their start. One may return late."""
     is_durable = scene.deployment.syncs_every_write
     nodes = victims(scene, "power loss", may_be_several=is_durable)
     await cut_power(scene, nodes)

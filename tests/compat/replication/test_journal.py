@@ -27,7 +27,8 @@ def journal_of(node):
 
 
 def await_journal(node):
-    eventually("the journal exists", lambda: ask(node.port, "INCR", "{warm}up") and any(node.directory.glob("*/journal")))
+    assert ask(node.port, "INCR", "{warm}up") == 1
+    eventually("the journal exists", lambda: any(node.directory.glob("*/journal")))
 
 
 def write_keys(node):

@@ -22,6 +22,10 @@ FIRST_UNUSED_DATABASE = 6
 FLUSHING_S_MAX = 15
 # After a blackout, a majority waits some seconds for the other members.
 BLACKOUT_RECOVERY_S = 6
+SLOW_SYNC_NS_MAX = 200 * MS
+# More than any journal in LIMITS takes in one write.
+LARGE_BYTES = 9000
+LARGE_WRITES_MAX = 50
 
 
 @dataclass(frozen=True)
@@ -96,8 +100,25 @@ async def stop(scene: Scene) -> None:
     await restart(scene, nodes)
 
 
+async def write_large_values(scene: Scene) -> None:
+    """They skip the journal, while the clients' small writes behind them do not."""
+    scene.burst(0.6)
+    for _ in range(LARGE_WRITES_MAX):
+        key = scene.new_key("large")
+        with scene.any_endpoint().connection() as connection:
+            await connection.pipeline([["SET", key, "." * LARGE_BYTES], ["DEL", key]])
+
+
 async def cut_power(scene: Scene, nodes: list[Node]) -> None:
-    await asyncio.gather(*(die(scene, node) for node in nodes))
+    with ExitStack() as stack:
+        if scene.dice.random() < 0.5:
+            tell("syncs are slow, and overtake each other")
+            for node in nodes:
+                stack.enter_context(host_field(node, "sync_ns", SLOW_SYNC_NS_MAX))
+            writer = asyncio.create_task(write_large_values(scene))
+            stack.callback(writer.cancel)
+            await asyncio.sleep(scene.dice.uniform(0.05, 0.4))
+        await asyncio.gather(*(die(scene, node) for node in nodes))
     for node in nodes:
         node.disk.lose_power(scene.dice)
         node.host.booted_ns = CONTROLS.now_ns - 5 * SECOND

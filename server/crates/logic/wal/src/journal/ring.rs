@@ -87,9 +87,10 @@ impl Ring {
 
     /// A batch is on stable storage. It counts once all earlier ones are. Gives `count` what counts from now on, in order.
     pub(super) fn complete(&mut self, batch: Placed, mut count: impl FnMut(&Covered)) {
-        let index = self.in_flight.iter().position(|used| used.end == batch.end).expect("it is in flight");
-        let first = if is_planted(Bug::BatchOvertakesEarlier) { 0 } else { index };
-        self.in_flight.range_mut(first..=index).for_each(|used| used.is_written = true);
+        for used in &mut self.in_flight {
+            let is_overtaken = used.end < batch.end && is_planted(Bug::BatchOvertakesEarlier);
+            used.is_written |= used.end == batch.end || is_overtaken;
+        }
         while let Some(used) = self.in_flight.pop_front_if(|used| used.is_written) {
             used.covered.iter().for_each(&mut count);
             self.durable.push_back(used);

@@ -110,32 +110,37 @@ async def write_large_values(scene: Scene) -> None:
 
 
 async def cut_power(scene: Scene, nodes: list[Node]) -> None:
-    with ExitStack() as stack:
-        if scene.dice.random() < 0.5:
-            tell("syncs are slow, and overtake each other")
-            for node in nodes:
-                stack.enter_context(host_field(node, "sync_ns", SLOW_SYNC_NS_MAX))
-            writer = asyncio.create_task(write_large_values(scene))
-            stack.callback(writer.cancel)
-            await asyncio.sleep(scene.dice.uniform(0.05, 0.4))
-        await asyncio.gather(*(die(scene, node) for node in nodes))
+    await asyncio.gather(*(die(scene, node) for node in nodes))
     for node in nodes:
         node.disk.lose_power(scene.dice)
         node.host.booted_ns = CONTROLS.now_ns - 5 * SECOND
+
+
+async def strain_disks(scene: Scene, nodes: list[Node], stack: ExitStack) -> None:
+    """Leaves gaps in what is durable, until the stack closes."""
+    tell("syncs are slow, and overtake each other")
+    for node in nodes:
+        stack.enter_context(host_field(node, "sync_ns", SLOW_SYNC_NS_MAX))
+    writer = asyncio.create_task(write_large_values(scene))
+    stack.callback(writer.cancel)
+    await asyncio.sleep(scene.dice.uniform(0.05, 0.4))
 
 
 async def power_loss(scene: Scene) -> None:
     """Nodes that sync every write may lose power together, again during their start. One may return late."""
     is_durable = scene.deployment.syncs_every_write
     nodes = victims(scene, "power loss", may_be_several=is_durable)
-    await cut_power(scene, nodes)
-    if is_durable and scene.dice.random() < 0.3:
-        for node in nodes:
-            node.start()
-        scene.burst()
-        await asyncio.sleep(scene.dice.uniform(0, scene.dice.choice((0.05, 1.5))))
-        tell(f"second power loss: {nodes}")
+    with ExitStack() as stack:
+        if scene.dice.random() < 0.5:
+            await strain_disks(scene, nodes, stack)
         await cut_power(scene, nodes)
+        if is_durable and scene.dice.random() < 0.5:
+            for node in nodes:
+                node.start()
+            scene.burst()
+            await asyncio.sleep(scene.dice.uniform(0, scene.dice.choice((0.05, 0.6, 1.5))))
+            tell(f"second power loss: {nodes}")
+            await cut_power(scene, nodes)
     if len(nodes) > 1 and scene.dice.random() < 0.4:
         late = nodes.pop()
         tell(f"{late} returns late")

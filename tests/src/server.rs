@@ -361,6 +361,11 @@ impl Server {
         found
     }
 
+    /// Its unfinished files, except the journal, which a run creates at its first write.
+    pub fn drafts(&self) -> Vec<PathBuf> {
+        self.files("tmp").into_iter().filter(|path| !path.ends_with("journal.tmp")).collect()
+    }
+
     /// The files of its logs, with their bytes.
     pub fn log_files(&self) -> Vec<(PathBuf, Vec<u8>)> {
         let read = |path: PathBuf| fs::read(&path).map(|bytes| (path, bytes)).expect("a log can be read");

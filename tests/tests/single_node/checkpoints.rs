@@ -148,10 +148,7 @@ async fn no_acknowledged_write_is_lost_by_kill_9_during_checkpoints() {
             is_over.store(true, Ordering::Relaxed);
             saver.await.unwrap();
         }
-        let mut drafts = server.files("tmp");
-        // This run may be creating its journal.
-        drafts.retain(|path| !path.ends_with("journal.tmp"));
-        assert!(drafts.is_empty(), "what came to nothing was removed at the start: {drafts:?}");
+        assert!(server.drafts().is_empty(), "what came to nothing was removed at the start");
     }
 }
 

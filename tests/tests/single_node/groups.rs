@@ -90,7 +90,7 @@ async fn live(server: &mut Server, writes: u64, within: bool, acknowledged: &Ack
     });
     eventually("groups are written and checkpoints taken", async || {
         let (written, taken) = (sum(acknowledged) - before, taken.load(Ordering::Relaxed));
-        let is_time = taken > 0 && (!within || !server.files("tmp").is_empty());
+        let is_time = taken > 0 && (!within || !server.drafts().is_empty());
         if written >= writes && is_time { Ok(()) } else { Err(format!("{written} writes, {taken} taken")) }
     })
     .await;
@@ -117,7 +117,7 @@ async fn no_group_of_keys_is_mixed_by_kill_9_during_checkpoints() {
             let lasts = numbers(&acknowledged);
             server.start().await;
             assert_whole(&server, &acknowledged, &lasts).await;
-            assert!(server.files("tmp").is_empty(), "what came to nothing is removed at the start");
+            assert!(server.drafts().is_empty(), "what came to nothing is removed at the start");
         }
         assert!(sum(&acknowledged) > 200);
     }

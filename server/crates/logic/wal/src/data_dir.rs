@@ -15,7 +15,7 @@ use carousel_cluster::planted::planted_limit;
 use carousel_protocol::{Incarnation, NodeId, ShardId};
 
 use crate::facts::Facts;
-use crate::journal::{self, JOURNAL_BYTES, Journal, JournalOptions};
+use crate::journal::{self, JOURNAL_BYTES, JournalOptions};
 use crate::log::{Log, LogOptions};
 use crate::record::{LogPosition, RecordKind};
 use crate::recover::{
@@ -24,7 +24,8 @@ use crate::recover::{
 };
 use crate::run::{RunRecord, RunState};
 use crate::segment::{
-    FIRST_BEHIND_CHECKPOINT, FIRST_SEGMENT, LogIdentity, SEGMENT_BYTES, SegmentHeader, segment_number,
+    FIRST_BEHIND_CHECKPOINT, FIRST_SEGMENT, LogIdentity, SEGMENT_BYTES, SHARD_PREFIX, SegmentHeader,
+    segment_number, shard_dir,
 };
 use crate::storage::{Storage, is_full, parent_of, replace_file};
 use crate::sync::{SyncError, SyncTimer};
@@ -43,7 +44,6 @@ pub(super) const RUN_FILE: &str = "run";
 const REGISTRATION_FILE: &str = "registration";
 const CONFIG_DIR: &str = "config";
 const GENERATION_PREFIX: &str = "log-";
-const SHARD_PREFIX: &str = "shard-";
 
 /// Why a data directory cannot be used. Each is one line that says what to do.
 #[derive(Debug, thiserror::Error)]
@@ -331,7 +331,7 @@ impl<S: Storage> DataDir<S> {
             is_allowed: self.is_current.clone(),
             timer,
         };
-        Journal::attach(options, logs);
+        Log::share_journal(logs, options);
     }
 
     /// Whether the last process has crashed without a reboot, and nothing shows whether its volume has stayed mounted.
@@ -802,11 +802,6 @@ impl<S: Storage> Rewrite<S> {
         assert!(self.logs.is_empty(), "whoever writes to them has them");
         dir.switch_to(self.layout)
     }
-}
-
-/// The directory of a shard's log, within that of a generation.
-pub(crate) fn shard_dir(generation_dir: &Path, shard: ShardId) -> PathBuf {
-    generation_dir.join(format!("{SHARD_PREFIX}{:03}", shard.0))
 }
 
 /// The directories of the logs of a generation.

@@ -17,7 +17,7 @@ use rustix::io::Errno;
 
 use crate::checkpoint::{CheckpointEnd, CheckpointHeader};
 use crate::extent::CheckpointExtent;
-use crate::journal::{Journal, Place};
+use crate::journal::{Journal, JournalOptions, JournaledLog, Place};
 use crate::record::{LogPosition, count_records, write_end_record};
 use crate::segment::{
     FIRST_SEGMENT, LogIdentity, SEGMENT_BYTES, SEGMENT_HEADER_BYTES, SegmentHeader, WRITE_END_BYTES,
@@ -282,8 +282,14 @@ impl<S: Storage> Log<S> {
         self.journal.as_ref()
     }
 
-    pub(super) fn set_journal(&mut self, journal: Arc<Journal<S>>) {
-        self.journal = Some(journal);
+    /// Gives the logs of all shards, in their order, a new journal.
+    pub(crate) fn share_journal(logs: &mut [&mut Self], options: JournalOptions<S>) {
+        let known =
+            logs.iter().map(|log| JournaledLog { salt: log.salt(), progress: log.progress().clone() });
+        let journal = Arc::new(Journal::new(options, known.collect()));
+        for log in logs {
+            log.journal = Some(journal.clone());
+        }
     }
 
     /// Starts the thread that syncs this log from now on: see [`Syncer`]. At most one per log.

@@ -14,7 +14,7 @@
 //! Ends carry a salt that is random per log, because values are chosen by clients: a value that contains a
 //! copy of a record, or of a whole log, must not be taken for part of this one.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use carousel_protocol::{NodeId, ShardId};
 
@@ -118,6 +118,14 @@ impl SegmentHeader {
             salt: u64_at(bytes, 52),
         })
     }
+}
+
+/// How the name of a log's directory begins.
+pub(crate) const SHARD_PREFIX: &str = "shard-";
+
+/// The directory of a shard's log, within that of a generation.
+pub(crate) fn shard_dir(generation_dir: &Path, shard: ShardId) -> PathBuf {
+    generation_dir.join(format!("{SHARD_PREFIX}{:03}", shard.0))
 }
 
 /// The file name of a segment.

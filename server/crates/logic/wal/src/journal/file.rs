@@ -9,10 +9,9 @@ use carousel_cluster::planted::{Bug, is_planted};
 use carousel_protocol::ShardId;
 
 use super::format::{self, BLOCK_BYTES, Blocks, Item};
-use crate::data_dir::shard_dir;
 use crate::record::LogPosition;
 use crate::report::RecoverError;
-use crate::segment::segment_name;
+use crate::segment::{segment_name, shard_dir};
 use crate::storage::{Storage, StorageFile, publish_file, temporary, write_all_at};
 use crate::synced_mark;
 

@@ -28,7 +28,6 @@ use self::format::{BLOCK_BYTES, Batch, ITEM_HEADER_BYTES};
 use self::pace::{Pace, Step, WRITERS};
 use self::ring::{Covered, Placed, Ring};
 use crate::background::{self, Share};
-use crate::log::Log;
 use crate::record::LogPosition;
 use crate::storage::{Storage, StorageFile, write_all_at};
 use crate::sync::{Progress, SyncTimer};
@@ -56,9 +55,9 @@ pub(crate) struct JournalOptions<S> {
 }
 
 /// What a journal knows of a log.
-struct JournaledLog {
-    salt: u64,
-    progress: Arc<Progress>,
+pub(crate) struct JournaledLog {
+    pub(crate) salt: u64,
+    pub(crate) progress: Arc<Progress>,
 }
 
 /// The journal of one generation of logs. Its file and threads begin with the first write, and the threads end when it is dropped.
@@ -109,8 +108,9 @@ impl<S: Storage> Drop for Journal<S> {
 }
 
 impl<S: Storage> Journal<S> {
-    /// Gives the logs of all shards, in their order, a new journal.
-    pub(crate) fn attach(options: JournalOptions<S>, logs: &mut [&mut Log<S>]) {
+    /// A journal for the logs of all shards, in their order.
+    pub(crate) fn new(options: JournalOptions<S>, logs: Vec<JournaledLog>) -> Self {
+        logs.iter().for_each(|log| log.progress.set_timer(&options.timer));
         let state = State {
             phase: Phase::Unused,
             // The first block is the header.
@@ -121,20 +121,14 @@ impl<S: Storage> Journal<S> {
             idle_writers: 0,
             is_writer_coming: false,
         };
-        let known =
-            logs.iter().map(|log| JournaledLog { salt: log.salt(), progress: log.progress().clone() });
         let shared = Shared {
             options,
-            logs: known.collect(),
+            logs,
             state: Mutex::new(state),
             has_batch: Condvar::new(),
             clock: Instant::now(),
         };
-        let journal = Arc::new(Self(Arc::new(shared)));
-        for log in logs {
-            log.progress().set_timer(&journal.0.options.timer);
-            log.set_journal(journal.clone());
-        }
+        Self(Arc::new(shared))
     }
 
     /// Adds a copy of a write to the open batch. Returns false if the log must be synced instead.

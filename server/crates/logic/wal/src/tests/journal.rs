@@ -7,9 +7,8 @@ use std::time::{Duration, Instant};
 
 use super::storage::memory::Faults;
 use super::*;
-use crate::data_dir::shard_dir;
 use crate::journal::{JournalOptions, replay};
-use crate::segment::segment_name;
+use crate::segment::{segment_name, shard_dir};
 
 const GENERATION: &str = "/data";
 const SHARDS: u16 = 3;
@@ -94,7 +93,7 @@ impl Node {
             is_allowed: Arc::new(AtomicBool::new(is_allowed)),
             timer: SyncTimer::new(|_| ()),
         };
-        Journal::attach(options, &mut Vec::from_iter(&mut self.logs));
+        Log::share_journal(&mut Vec::from_iter(&mut self.logs), options);
         self.logs.iter().for_each(|log| log.progress().set_policy(SyncPolicy::Always));
     }
 

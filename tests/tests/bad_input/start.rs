@@ -186,7 +186,8 @@ async fn damage_in_the_middle_of_a_log_is_not_passed_over() {
 /// Also where commands over both shards stand behind the damage, whose other halves are in the other log.
 #[tokio::test]
 async fn to_give_up_one_damaged_log_takes_nothing_of_the_others() {
-    let mut server = Server::start_new(&[("shards", "2")]).await;
+    // A journal would repair the log.
+    let mut server = Server::start_new(&[("shards", "2"), ("appendfsync", "everysec")]).await;
     let mut raw = server.raw().await;
     let keys: Vec<_> = (0..40).map(|n| format!("key:{n}")).collect();
     let (mine, others): (Vec<_>, Vec<_>) =

@@ -79,7 +79,9 @@ def mapped_bytes(node):
     return int(Path(f"/proc/{node.child.pid}/statm").read_text().split()[0]) * resource.getpagesize()
 
 
-def test_large_requests_do_not_use_up_a_limited_address_space(tmp_path):
+def test_large_requests_do_not_use_up_a_limited_address_space(monkeypatch, tmp_path):
+    # Otherwise the C library reserves 64 MiB for each thread, and some threads start after the first measurement.
+    monkeypatch.setenv("MALLOC_ARENA_MAX", "1")
     node = harness.carousel(tmp_path)
     node.argv[:0] = ["prlimit", f"--as={3 << 30}"]
     with node:

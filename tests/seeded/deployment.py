@@ -30,14 +30,14 @@ SETTINGS: dict[str, tuple[object, ...]] = {
 }
 LIMITS: dict[str, tuple[object, ...]] = {
     "CAROUSEL_PLANTED_SEGMENT_BYTES": (None, 32_768),
-    # The smaller one has 7 blocks, and takes writes of up to 1 KiB.
-    "CAROUSEL_PLANTED_JOURNAL_BYTES": (32_768, 32_768, 262_144),
     "CAROUSEL_PLANTED_CHUNK_BYTES": (None, 300),
     "CAROUSEL_PLANTED_TAIL_BYTES": (None, None, 20_000),
     "CAROUSEL_PLANTED_PIECES": (None, 2, 3, 3),
 }
 # Chosen for each node, so that only some of them compress every string.
 NODE_LIMITS: dict[str, tuple[object, ...]] = {"CAROUSEL_PLANTED_COMPRESSION": (None, 1)}
+# Chosen for each start. The first journal has 7 blocks, and takes writes of up to 1 KiB. No disk has room for the last.
+JOURNAL_BYTES = (32_768, 262_144, 262_144, 1 << 40)
 
 
 def tell(text: str) -> None:
@@ -51,7 +51,7 @@ def choose_values(dice: random.Random, table: dict[str, tuple[object, ...]]) -> 
 
 class Node:
     def __init__(self, number: int, dice: random.Random, settings: dict[str, str], environment: dict[str, str]) -> None:
-        self.number = number
+        self.number, self.dice = number, dice
         self.environment = environment | choose_values(dice, NODE_LIMITS)
         self.ip = f"127.0.0.{number + 1}"
         self.address = f"{self.ip}:{PORT}"
@@ -79,7 +79,9 @@ class Node:
 
     def start(self) -> None:
         compression = ", and compresses" if "CAROUSEL_PLANTED_COMPRESSION" in self.environment else ""
-        tell(f"{self} starts with {self.settings['shards']} shards{compression}")
+        journal_bytes = self.dice.choice(JOURNAL_BYTES)
+        self.environment["CAROUSEL_PLANTED_JOURNAL_BYTES"] = str(journal_bytes)
+        tell(f"{self} starts with {self.settings['shards']} shards, a journal of {journal_bytes} bytes{compression}")
         self.host.forget_visits()
         self.may_end = False
         options = [word for name, value in self.settings.items() for word in (f"--{name}", value)]

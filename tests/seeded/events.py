@@ -23,7 +23,7 @@ FLUSHING_S_MAX = 15
 # After a blackout, a majority waits some seconds for the other members.
 BLACKOUT_RECOVERY_S = 6
 SLOW_SYNC_NS_MAX = 200 * MS
-# More than any journal in LIMITS takes in one write.
+# More than a journal of the tests takes in one write.
 LARGE_BYTES = 9000
 LARGE_WRITES_MAX = 50
 
@@ -102,7 +102,6 @@ async def stop(scene: Scene) -> None:
 
 async def write_large_values(scene: Scene) -> None:
     """They skip the journal, while the clients' small writes behind them do not."""
-    scene.burst(0.6)
     for _ in range(LARGE_WRITES_MAX):
         key = scene.new_key("large")
         with scene.any_endpoint().connection() as connection:
@@ -121,8 +120,11 @@ async def strain_disks(scene: Scene, nodes: list[Node], stack: ExitStack) -> Non
     tell("syncs are slow, and overtake each other")
     for node in nodes:
         stack.enter_context(host_field(node, "sync_ns", SLOW_SYNC_NS_MAX))
-    writer = asyncio.create_task(write_large_values(scene))
-    stack.callback(writer.cancel)
+    scene.burst(0.6)
+    # Large writes have their logs synced, which closes the gaps between batches.
+    if scene.dice.random() < 0.5:
+        writer = asyncio.create_task(write_large_values(scene))
+        stack.callback(writer.cancel)
     await asyncio.sleep(scene.dice.uniform(0.05, 0.4))
 
 
@@ -131,7 +133,7 @@ async def power_loss(scene: Scene) -> None:
     is_durable = scene.deployment.syncs_every_write
     nodes = victims(scene, "power loss", may_be_several=is_durable)
     with ExitStack() as stack:
-        if scene.dice.random() < 0.5:
+        if scene.dice.random() < 0.7:
             await strain_disks(scene, nodes, stack)
         await cut_power(scene, nodes)
         if is_durable and scene.dice.random() < 0.5:

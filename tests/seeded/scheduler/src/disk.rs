@@ -12,6 +12,7 @@ use crate::{fail, machine};
 
 const SYNC_NS_MIN: u64 = 50_000;
 const STALL_PAUSE_NS: u64 = 20_000_000;
+const BLOCK_BYTES: usize = 4096;
 const DISK_BLOCKS: u64 = 1 << 24;
 
 /// The status of a file on a node's disk, as soon as that disk responds. `None` for other descriptors.
@@ -24,6 +25,12 @@ fn await_disk(baton: &mut Baton, fd: c_int) -> Option<libc::stat64> {
         }
         baton.sleep(STALL_PAUSE_NS);
     }
+}
+
+fn await_device(baton: &mut Baton) {
+    let ns_max = baton.host().sync_ns;
+    let ns = baton.random_ns(SYNC_NS_MIN, ns_max);
+    baton.sleep(ns);
 }
 
 /// The error of a change that needs the file to have this length.
@@ -44,6 +51,10 @@ pub fn write_bytes(baton: &mut Baton, fd: c_int, bytes: &[u8], offset: Option<i6
             None => libc::write(fd, bytes.as_ptr().cast(), bytes.len()),
         }
     };
+    // Whole blocks may be written with direct I/O, which waits for the device. A sync that begins meanwhile does not cover them.
+    if offset.is_some_and(|offset| (offset as usize | bytes.len()).is_multiple_of(BLOCK_BYTES)) {
+        await_device(baton);
+    }
     let Some(status) = await_disk(baton, fd) else { return write() };
     // SAFETY: the calls take no pointer.
     let offset = offset.unwrap_or_else(|| unsafe {
@@ -75,9 +86,7 @@ fn resize(baton: &mut Baton, fd: c_int, status: &libc::stat64, len: i64) -> c_in
 /// A sync covers only what was written before it began.
 fn sync(baton: &mut Baton, fd: c_int) -> c_int {
     let position = journal::position(baton);
-    let ns_max = baton.host().sync_ns;
-    let ns = baton.random_ns(SYNC_NS_MIN, ns_max);
-    baton.sleep(ns);
+    await_device(baton);
     match await_disk(baton, fd) {
         Some(_) if baton.host().fails_syncs => return fail(libc::EIO),
         Some(status) => journal::append(baton, Record::Sync { inode: status.st_ino, position }),

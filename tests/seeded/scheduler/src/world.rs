@@ -33,7 +33,7 @@ pub struct Host {
     pub delay_ns: [u64; HOSTS],
     pub split_sends_per_million: u64,
     pub reset_sends_per_million: u64,
-    /// A sync takes up to this long.
+    /// A sync, or a write of whole blocks, takes up to this long.
     pub sync_ns: u64,
     /// No write or sync ends.
     pub is_disk_stalled: bool,

@@ -7,12 +7,11 @@
 
 use std::io;
 
+use crate::storage::blocks::Blocks;
 use crate::storage::{StorageFile, write_all_at};
 
 use carousel_cluster::planted::{Bug, is_planted};
 
-/// Memory, place and length of what is written past the cache are multiples of this: the largest block of a disk.
-const BLOCK_BYTES: usize = 4096;
 /// So much is written at once.
 const WRITE_BYTES: usize = 256 << 10;
 /// So much goes through the cache between two syncs, so that the kernel never has much of it to write at once, which would hold up
@@ -23,9 +22,8 @@ const SYNC_BYTES: u64 = 8 << 20;
 #[derive(Debug)]
 pub(super) struct Stream<F> {
     file: F,
-    /// Somewhere in it, at a multiple of a block, begin the bytes that are not written yet.
-    buffer: Vec<u8>,
-    start: usize,
+    /// The bytes that are not written yet.
+    buffer: Blocks,
     waiting: usize,
     written: u64,
     synced: u64,
@@ -35,10 +33,8 @@ pub(super) struct Stream<F> {
 impl<F: StorageFile> Stream<F> {
     /// From the beginning of an empty file.
     pub(super) fn new(file: F) -> Self {
-        let buffer = vec![0; WRITE_BYTES + BLOCK_BYTES];
-        let start = buffer.as_ptr().align_offset(BLOCK_BYTES);
         let is_direct = file.set_direct(true).is_ok();
-        Self { file, buffer, start, waiting: 0, written: 0, synced: 0, is_direct }
+        Self { file, buffer: Blocks::new(WRITE_BYTES), waiting: 0, written: 0, synced: 0, is_direct }
     }
 
     /// Bytes that it was given.
@@ -55,7 +51,7 @@ impl<F: StorageFile> Stream<F> {
     pub(super) fn write(&mut self, mut bytes: &[u8]) -> io::Result<()> {
         while !bytes.is_empty() {
             let (fits, rest) = bytes.split_at(bytes.len().min(WRITE_BYTES - self.waiting));
-            self.buffer[self.start + self.waiting..][..fits.len()].copy_from_slice(fits);
+            self.buffer.bytes()[self.waiting..][..fits.len()].copy_from_slice(fits);
             self.waiting += fits.len();
             bytes = rest;
             if self.waiting == WRITE_BYTES {
@@ -74,7 +70,7 @@ impl<F: StorageFile> Stream<F> {
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        let waiting = &self.buffer[self.start..][..self.waiting];
+        let waiting = &self.buffer.bytes()[..self.waiting];
         match write_all_at(&self.file, waiting, self.written) {
             // There are file systems that take the flag and then no such write.
             Err(error) if self.is_direct && error.kind() == io::ErrorKind::InvalidInput => {

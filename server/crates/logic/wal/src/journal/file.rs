@@ -8,10 +8,11 @@ use std::path::{Path, PathBuf};
 use carousel_cluster::planted::{Bug, is_planted};
 use carousel_protocol::ShardId;
 
-use super::format::{self, BLOCK_BYTES, Blocks, Item};
+use super::format::{self, Item};
 use crate::record::LogPosition;
 use crate::report::RecoverError;
 use crate::segment::{segment_name, shard_dir};
+use crate::storage::blocks::{BLOCK_BYTES, Blocks};
 use crate::storage::{Storage, StorageFile, publish_file, temporary, write_all_at};
 use crate::synced_mark;
 

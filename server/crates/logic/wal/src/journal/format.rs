@@ -1,11 +1,12 @@
 //! The bytes of a journal. Pure. `docs/internals/disk.md` has them as tables.
+//!
+//! The header and each batch begin on a new block, so a torn write damages no other.
 
 use carousel_protocol::ShardId;
 
 use crate::record::{LogPosition, u32_at, u64_at};
+use crate::storage::blocks::{BLOCK_BYTES, Blocks};
 
-/// The header and each batch begin at a multiple of this, so a torn write damages no other. It is the largest block of a disk.
-pub(super) const BLOCK_BYTES: usize = 4096;
 /// The salt (8 bytes), the checksum of what follows it (4), and the batch's length (4).
 const BATCH_HEADER_BYTES: usize = 16;
 /// The kind (2 bytes), the shard (2), the length of the data (4), and two numbers (8 each).
@@ -70,26 +71,6 @@ fn take_item<'a>(body: &mut &'a [u8]) -> Option<Item<'a>> {
         KIND_WRITE => Some(Item::Write { place: Place { shard, segment: first, offset: second }, bytes }),
         KIND_DURABLE => Some(Item::Durable { shard, log_salt: first, position: LogPosition(second) }),
         _ => None,
-    }
-}
-
-/// Zeroed memory that begins at a multiple of a block, as direct I/O needs it.
-#[derive(Debug)]
-pub(super) struct Blocks {
-    memory: Vec<u8>,
-    start: usize,
-}
-
-impl Blocks {
-    pub(super) fn new(bytes: usize) -> Self {
-        let memory = vec![0; bytes + BLOCK_BYTES];
-        let start = memory.as_ptr().align_offset(BLOCK_BYTES);
-        Self { memory, start }
-    }
-
-    pub(super) fn bytes(&mut self) -> &mut [u8] {
-        let end = self.memory.len() - BLOCK_BYTES + self.start;
-        &mut self.memory[self.start..end]
     }
 }
 

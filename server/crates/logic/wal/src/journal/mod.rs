@@ -24,11 +24,12 @@ use carousel_protocol::ShardId;
 
 pub(crate) use self::file::{remove, replay};
 pub(crate) use self::format::Place;
-use self::format::{BLOCK_BYTES, Batch, ITEM_HEADER_BYTES};
+use self::format::{Batch, ITEM_HEADER_BYTES};
 use self::pace::{Pace, Step, WRITERS};
 use self::ring::{Covered, Placed, Ring};
 use crate::background::{self, Share};
 use crate::record::LogPosition;
+use crate::storage::blocks::BLOCK_BYTES;
 use crate::storage::{Storage, StorageFile, write_all_at};
 use crate::sync::{Progress, SyncTimer};
 

@@ -16,10 +16,10 @@ const QUIET: Duration = Duration::from_millis(20);
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Step {
     Write,
-    /// It writes the open batch after this time. Further writes need not wake it.
+    /// Write the open batch after this time. Further writes need not wake the thread.
     WriteAfter(Duration),
     WriteEmpty,
-    /// It waits for a write, at most so long.
+    /// Wait for a write, at most so long.
     Wait(Option<Duration>),
 }
 

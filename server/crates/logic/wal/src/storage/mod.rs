@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 
 use crate::background::give_way;
 
+pub(crate) mod blocks;
 #[allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "it is the real disk")]
 pub mod disk;
 pub mod memory;

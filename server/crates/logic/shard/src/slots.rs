@@ -21,6 +21,8 @@ pub struct Slots {
     changed: SlotSet,
     /// A slot has come to this shard or has left it since the keys were last counted.
     has_new_primaries: bool,
+    /// The slots whose [changed keys](crate::replication::read_waits) are noted because a read has had to wait.
+    pub(crate) busy: Vec<SlotId>,
 }
 
 /// A list that only this module can change, so that it sees every change.
@@ -44,6 +46,7 @@ impl Slots {
             serve: ReadOnly(vec![Serve::Leading; states.len()]),
             changed: SlotSet::new(states.len()),
             has_new_primaries: false,
+            busy: Vec::new(),
             states: ReadOnly(states),
         }
     }

@@ -1,7 +1,7 @@
-//! Lets a request or transaction that changes nothing in an unsharded database wait only for the uncommitted changes that it can see.
+//! Lets a request or transaction that changes nothing wait only for the uncommitted changes that it can see.
 //!
-//! All keys of such a database are in one slot, which under steady writes always has open records. In the same way, the holder of a
-//! read lease leaves a read to the primary only for the changes of its keys.
+//! All keys of an unsharded database are in one slot, which under steady writes always has open records. So has the slot of a busy hash
+//! tag. In the same way, the holder of a read lease leaves a read of an unsharded database to the primary only for the changes of its keys.
 
 use carousel_protocol::command_table::{CommandId, Place};
 use carousel_protocol::{Seq, SlotId};
@@ -9,9 +9,12 @@ use carousel_protocol::{Seq, SlotId};
 use crate::changed_keys::ChangedKeys;
 use crate::{CommitWait, Request, Slots};
 
+/// A shard notes the changed keys of at most so many slots that are no home.
+const BUSY_SLOTS_MAX: usize = 32;
+
 /// Whether a request's reply depends on nothing but the keys that it names.
 fn sees_only_its_keys(Request { spec, database, slot, .. }: Request<'_>) -> bool {
-    database.lasting_home() == Some(slot)
+    (database.is_sharded() || database.lasting_home() == Some(slot))
         && spec.place == Place::Key
         && !matches!(spec.id, CommandId::Sort | CommandId::SortRo)
         && !(spec.is_coordination() || spec.routes_by_other_than_keys())
@@ -53,13 +56,30 @@ impl Slots {
         }
     }
 
+    /// A request that has changed nothing must wait for this slot. Notes its keys from now on, if there is room for that.
+    #[cold]
+    fn note_busy(&mut self, slot: SlotId) {
+        let mut busy = std::mem::take(&mut self.busy);
+        busy.retain(|other| self.changed_keys(*other).is_some());
+        if busy.len() < BUSY_SLOTS_MAX {
+            self.note_changed_keys(slot);
+            busy.push(slot);
+        }
+        self.busy = busy;
+    }
+
+    #[inline]
+    fn changed_keys(&self, slot: SlotId) -> Option<&ChangedKeys> {
+        self.slot(slot).lead()?.changed_keys.as_deref()
+    }
+
     /// Whether a record that this replica has not applied may change the reply to a read.
     #[inline]
     pub(crate) fn has_pending_change(&mut self, request: Request<'_>) -> bool {
         if !self.is_open(request.slot) {
             return false;
         }
-        if !sees_only_its_keys(request) {
+        if request.database.is_sharded() || !sees_only_its_keys(request) {
             return true;
         }
         let index = self.index(request.slot);
@@ -76,31 +96,34 @@ impl Slots {
         if !sees_only_its_keys(request) {
             return None;
         }
-        let changed = self.slot(request.slot).lead()?.changed_keys.as_ref()?;
+        let changed = self.changed_keys(request.slot)?;
         let keys = request.spec.key_indices(request.argv).map(|index| request.argv.get(index));
         keys.map(|key| changed.last_change(key)).max()
     }
 
     /// Shortens the wait of a request that has just been executed, and has changed nothing.
     #[inline]
-    pub(crate) fn wait_of_read(&self, request: Request<'_>, wait: CommitWait) -> CommitWait {
+    pub(crate) fn wait_of_read(&mut self, request: Request<'_>, wait: CommitWait) -> CommitWait {
         if !matches!(wait, CommitWait::Commit { .. }) {
             return wait;
         }
-        self.shorten(wait, self.last_change_seen_by(request).map_or(Seen::Everything, Seen::UpTo))
+        let seen = self.last_change_seen_by(request).map_or(Seen::Everything, Seen::UpTo);
+        self.shorten(wait, seen)
     }
 
-    /// Shortens the wait for a slot to the records that a reply has seen.
+    /// Shortens the wait of a reply that has changed nothing to the records that it has seen.
     #[inline]
-    pub(crate) fn shorten(&self, wait: CommitWait, seen: Seen) -> CommitWait {
-        match (wait, seen) {
-            (CommitWait::Commit { slot, .. }, Seen::UpTo(seq)) if seq <= self.slot(slot).commit => {
-                CommitWait::None
+    pub(crate) fn shorten(&mut self, wait: CommitWait, seen: Seen) -> CommitWait {
+        let CommitWait::Commit { slot, reign, .. } = wait else { return wait };
+        match seen {
+            Seen::UpTo(seq) if seq <= self.slot(slot).commit => CommitWait::None,
+            Seen::UpTo(seq) => CommitWait::Commit { slot, seq, reign },
+            Seen::Nothing | Seen::Everything => {
+                if self.changed_keys(slot).is_none() {
+                    self.note_busy(slot);
+                }
+                wait
             }
-            (CommitWait::Commit { slot, reign, .. }, Seen::UpTo(seq)) => {
-                CommitWait::Commit { slot, seq, reign }
-            }
-            _ => wait,
         }
     }
 }
@@ -132,7 +155,7 @@ mod tests {
     /// Whether the reply must wait.
     fn waits_at(now: Now, (shard, database): &mut (Shard, Database), line: &str) -> bool {
         let command = OwnedCommand::command(*database, &Vec::from_iter(line.split(' ').map(str::as_bytes)));
-        let request = command.request(database.home().unwrap(), Version::Resp2);
+        let request = command.request(SLOT, Version::Resp2);
         let mut out = Vec::new();
         let mut waits = false;
         let wait = |wait| waits |= wait != CommitWait::None;
@@ -161,6 +184,17 @@ mod tests {
             let waiting: Vec<_> = reads.into_iter().filter(|read| waits_at(NOW, &mut home, read)).collect();
             assert_eq!(waiting, [seen, always].concat(), "after {write}");
         }
+    }
+
+    #[test]
+    fn once_a_read_has_waited_for_a_hash_tag_reads_wait_only_for_their_keys() {
+        let mut sharded = (leading_home().0, Database::new(1).unwrap());
+        waits_at(NOW, &mut sharded, "SET a 1");
+        assert!(waits_at(NOW, &mut sharded, "GET b"), "no keys are noted yet");
+        assert!(waits_at(NOW, &mut sharded, "GET a"));
+        write_log(&mut sharded.0);
+        waits_at(NOW, &mut sharded, "SET a 2");
+        assert_eq!(["GET a", "GET b"].map(|line| waits_at(NOW, &mut sharded, line)), [true, false]);
     }
 
     #[test]

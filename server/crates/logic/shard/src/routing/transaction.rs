@@ -156,16 +156,21 @@ impl Shard {
         reserve_log: impl LogReservation,
     ) -> Vec<CommitWait> {
         let has_only_read = std::mem::take(&mut self.is_collecting) && self.effects.is_empty();
-        let seen =
-            if has_only_read && !is_all && slots.len() == 1 { self.seen_inline } else { Seen::Everything };
         self.record_having_seen(if is_all { &[] } else { slots });
         let mut waits = Vec::new();
         let mut add = |wait| waits.extend((wait != CommitWait::None).then_some(wait));
         match self.config.standing {
+            Membership::Member { .. }
+                if has_only_read
+                    && !is_all
+                    && let [slot] = slots =>
+            {
+                let hold = self.slots.hold_of(&self.config, *slot);
+                add(self.slots.shorten(hold, self.seen_inline));
+            }
             Membership::Member { .. } => {
                 let others = if is_all { self.holds_of_open() } else { Vec::new() };
-                let of_slot =
-                    |slot: &SlotId| self.slots.shorten(self.slots.hold_of(&self.config, *slot), seen);
+                let of_slot = |slot: &SlotId| self.slots.hold_of(&self.config, *slot);
                 slots.iter().map(of_slot).chain(others).for_each(add);
             }
             Membership::Lone | Membership::Reserved { .. } if is_all => add(self.hold_of_seen(&[])),

@@ -2,7 +2,6 @@
 
 use std::future::poll_fn;
 use std::task::Poll;
-use std::time::Duration;
 
 use carousel_node::limits;
 use carousel_runtime::current;
@@ -12,9 +11,7 @@ use futures::future::maybe_done;
 use super::input::Input;
 use super::outbox::Outbox;
 use super::serve::Connection;
-
-/// How often a waiting publisher checks the outboxes for other nodes.
-const PUBLISHER_PAUSE: Duration = Duration::from_millis(1);
+use crate::pubsub::transport::PUBLISHER_PAUSE;
 
 /// Clears a buffer for reuse, and frees it if it has grown large.
 #[inline]

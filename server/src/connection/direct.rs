@@ -27,6 +27,7 @@ use crate::execute::Executed;
 use crate::execute::attempt::{Terms, admit_relayed, attempt};
 use crate::execute::command::may_visit;
 use crate::execute::observe::Observer;
+use crate::pubsub::collected::Finished;
 use crate::relay::{caller_of, cut_off_reply};
 use crate::transaction::exec::{Atomic, Ran, execute_relayed};
 use crate::worker::ShardHandle;
@@ -253,8 +254,8 @@ async fn execute(
     let slot = atomic.slot;
     let mut reply = Vec::new();
     let outcome = match execute_relayed(&handle, &observer, atomic, &mut direct.stamp, &mut reply).await {
-        Ok(Ran::InSlot { waits, messages: None }) => Outcome::Executed(Executed { reply, waits }),
-        Ok(Ran::InSlot { waits, messages: Some(messages) }) => match messages.delivered.await {
+        Ok(Ran::InSlot(Finished { waits, messages: None })) => Outcome::Executed(Executed { reply, waits }),
+        Ok(Ran::InSlot(Finished { waits, messages: Some(messages) })) => match messages.delivered.await {
             Ok(_) => Outcome::Executed(Executed { reply, waits }),
             Err(_) => Outcome::Unconfirmed,
         },

@@ -143,7 +143,7 @@ impl Outbox {
     #[inline]
     pub(super) fn seal(&self, batch: &mut Batch, arrived_ns: u64) {
         let queue = &mut *self.queue.borrow_mut();
-        if batch.out.is_empty() && !batch.is_pending() {
+        if batch.out.is_empty() && !batch.is_pending() && queue.next_hold.is_none() {
             batch.request_bytes = 0;
             batch.requests = 0;
             return;
@@ -168,9 +168,10 @@ impl Outbox {
         self.queue.borrow_mut().next_hold = Some(hold);
     }
 
-    /// Whether no sealed batch is kept back in that way.
+    /// Whether no batch is kept back in that way.
     pub(crate) fn has_no_hold(&self) -> bool {
-        self.queue.borrow().batches.iter().all(|sealed| sealed.hold.is_none())
+        let queue = self.queue.borrow();
+        queue.next_hold.is_none() && queue.batches.iter().all(|sealed| sealed.hold.is_none())
     }
 
     /// Whether further requests may execute.

@@ -191,15 +191,17 @@ impl Connection {
                 let client = (self.caller(), self.observer.clone());
                 let mut running =
                     script::execute(self.handle.clone(), client, self.owned(spec, argv), slot).boxed_local();
-                let Some(executed) = running.as_mut().now_or_never() else {
+                let Some(transacted) = running.as_mut().now_or_never() else {
                     return later(Task::Script(running));
                 };
-                self.reply_with(executed?, may_write(spec))
+                let executed = self.take_transacted(transacted?);
+                self.reply_with(executed, may_write(spec))
             }
             Plan::Transaction => self.run_transaction(now, spec, argv),
             Plan::ClusterScanStart if let Some(text) = &*self.handle.node.refusal.load() => refused(&**text),
             Plan::ClusterScanStart => self.reply(|out| cluster_scan_without_slot(argv, out)),
             Plan::Session if spec.is_coordination() => self.run_wait_command(now, spec, argv),
+            Plan::Session if let Some(behind) = self.behind_own_messages(spec) => Ok(behind),
             Plan::Session => self.run_in_session(now, spec, argv),
             Plan::Control if self.is_told_to_forget_itself(spec, argv) => self.reply(|out| out.ok()),
             Plan::Control if let Some(text) = self.shard_endpoint_refusal(spec, argv) => refused(text),

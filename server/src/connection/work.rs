@@ -25,7 +25,7 @@ use crate::blocking::client::Answer;
 use crate::blocking::wait::Wait;
 use crate::execute::command::{execute_at_owner, execute_locked};
 use crate::execute::observe::Observer;
-use crate::execute::{Executed, Failure, Timed, debug, each_shard, migrate, reply_of};
+use crate::execute::{Executed, Failure, Timed, Transacted, debug, each_shard, migrate, reply_of};
 use crate::plan::{OneShard, Plan, Target, is_script, may_write};
 use crate::transaction::exec::{Exec, refusal_of_exec};
 use crate::transaction::relayed_exec::Part;
@@ -45,7 +45,7 @@ pub(crate) enum Task {
     /// In a cluster, a slow command on another thread's shard.
     AtOwner(OneShard),
     /// A script that has begun. It may hold locks, so it must go on at once.
-    Script(LocalBoxFuture<'static, Result<Executed, Refusal>>),
+    Script(LocalBoxFuture<'static, Result<Transacted, Refusal>>),
     Direct(Running),
     Exec(Exec),
     /// `WATCH` of keys whose shards are busy or on other nodes.
@@ -185,7 +185,7 @@ impl Connection {
                     result => result?,
                 }
             }
-            Task::Script(running) => timed(running.await?),
+            Task::Script(running) => timed(self.take_transacted(running.await?)),
             Task::Direct(running) => {
                 let ended = running.await;
                 self.end_transaction(ended);
@@ -194,7 +194,8 @@ impl Connection {
             Task::Exec(exec) => {
                 let execution =
                     exec.execute(handle, (&mut self.session, self.multi.watched()), &mut poll_gone);
-                timed(Box::pin(execution).await?)
+                let transacted = Box::pin(execution).await?;
+                timed(self.take_transacted(transacted))
             }
             Task::Watch(new) => untimed(Executed::ready(self.watch_later(new).await)),
             Task::Block { until_ns, wait } => {

@@ -31,6 +31,7 @@ use carousel_shard::command::Caller;
 
 pub(crate) use self::copy::takes_steps;
 use crate::plan::View;
+use crate::pubsub::collected::Finished;
 use crate::worker::{ShardHandle, Stopped, Waits};
 
 /// A reply, and what it waits for.
@@ -46,6 +47,12 @@ impl Executed {
     pub(crate) fn ready(reply: Vec<u8>) -> Self {
         Self { reply, waits: Waits::new() }
     }
+}
+
+/// The reply to a transaction or script, and what it waits for.
+pub(crate) struct Transacted {
+    pub(crate) reply: Vec<u8>,
+    pub(crate) finished: Finished,
 }
 
 /// An executed command, and the time that counts for it in the statistics.

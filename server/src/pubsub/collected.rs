@@ -1,20 +1,21 @@
-//! The messages of relayed transactions and scripts. In an unsharded database they are collected, and join the queue of the database
-//! before the transaction lets go of it. So the queue has the order of the commits. With local reads or `appendfsync always`, a
-//! script's messages in any other database take the same way, so that they can wait for the commit.
+//! The messages of transactions and scripts. They are collected, and join a queue before the transaction lets go of its slots. So the
+//! queue has the order of the commits, and a message can wait for its commit.
+//!
+//! A relayed script in a sharded database skips that, unless its messages must wait.
 
 use carousel_cluster::planted::{Bug, is_planted};
 use carousel_node::clients::pubsub::{Forward, Message, PublicationId};
 use carousel_protocol::SlotId;
 use carousel_protocol::command_table::CommandId;
-use carousel_protocol::resp::ReplyWriter;
+use carousel_protocol::resp::{ReplyWriter, Version};
 use carousel_shard::command::OwnedCommand;
 use futures::channel::oneshot;
 
+use super::ordered::Queue;
 use crate::execute::context::{Context, Keyspace};
-use crate::transaction::exec::Ran;
 use crate::worker::{Publication, ShardHandle, ToRouter, Waits};
 
-/// Beyond so many bytes, a script's messages are forwarded at once, as those of the client port are.
+/// Beyond so many bytes, messages are sent at once.
 const COLLECTED_BYTES_MAX: usize = 32 << 20;
 
 /// The `PUBLISH` and `SPUBLISH` commands of one request.
@@ -22,6 +23,20 @@ const COLLECTED_BYTES_MAX: usize = 32 << 20;
 pub(crate) struct Collected {
     commands: Vec<OwnedCommand>,
     bytes: usize,
+}
+
+impl Collected {
+    fn add(&mut self, command: OwnedCommand) {
+        self.bytes += command.memory_bytes();
+        self.commands.push(command);
+    }
+}
+
+/// What the reply to a transaction or script waits for.
+#[derive(Default)]
+pub(crate) struct Finished {
+    pub(crate) waits: Waits,
+    pub(crate) messages: Option<Underway>,
 }
 
 /// Messages that are on their way. The reply to their request waits for them.
@@ -45,9 +60,25 @@ impl ShardHandle {
         self.node.has_lease_holders(self.recent_ns()) && !is_planted(Bug::MessageOvertakesWrite)
     }
 
-    /// The same for a script's message, which may tell of its writes. Under `appendfsync always` nothing shows a write before it is durable.
-    fn do_script_messages_await_commits(&self) -> bool {
+    /// The same for a message that may tell of its own request's writes. Under `appendfsync always` nothing shows a write before it is
+    /// durable.
+    fn do_collected_messages_await_commits(&self) -> bool {
         self.settings().syncs_every_write || self.do_messages_await_commits()
+    }
+
+    /// Sends the messages of a client that does not relay.
+    pub(super) fn publish_unrelayed(&self, commands: &[OwnedCommand]) {
+        let map = self.node.map();
+        for message in commands.iter().map(message_of) {
+            // The slot of a shard channel may have left since the command.
+            let forward = map.forward_of(message).unwrap_or(Forward::ToAll);
+            self.node.publish(message, forward);
+        }
+    }
+
+    /// Whether this node takes the command from a client that does not relay. It does not for a shard channel of another node.
+    pub(crate) fn takes_message(&self, command: &OwnedCommand) -> bool {
+        self.node.map().forward_of(message_of(command)).is_some()
     }
 }
 
@@ -59,40 +90,69 @@ impl Context {
         let receivers = node.pubsub.receivers_in_cluster(message_of(&command), &map.unreachable);
         ReplyWriter::new(out, self.caller.version).integer(receivers as i64);
         let may_await_commit =
-            self.handle.settings().has_local_reads || self.handle.do_script_messages_await_commits();
+            self.handle.settings().has_local_reads || self.handle.do_collected_messages_await_commits();
         let is_ordered = (command.database.lasting_home().is_some() || may_await_commit)
             && self.handle.has_other_members()
             && self.messages.bytes < COLLECTED_BYTES_MAX;
         if let Keyspace::Copied(copies) = &mut self.keyspace {
             copies.publish(command);
         } else if is_ordered || !is_in_script {
-            self.messages.bytes += command.memory_bytes();
-            self.messages.commands.push(command);
+            self.messages.add(command);
         } else {
             self.has_effects = true;
             node.publish(message_of(&command), Forward::ToAll);
         }
     }
 
-    /// As [`Self::finish`], and queues the collected messages.
+    /// Executes a `PUBLISH` or `SPUBLISH` of a client that does not relay.
+    pub(crate) fn publish_unrelayed(&mut self, command: OwnedCommand, version: Version, out: &mut Vec<u8>) {
+        let receivers = self.handle.node.pubsub.receivers(message_of(&command));
+        ReplyWriter::new(out, version).integer(receivers as i64);
+        self.has_effects = true;
+        self.messages.add(command);
+        if self.messages.bytes >= COLLECTED_BYTES_MAX {
+            self.handle.publish_unrelayed(&std::mem::take(&mut self.messages).commands);
+        }
+    }
+
+    /// As [`Self::finish`] for a client that does not relay, and sends or queues the collected messages.
+    #[inline]
+    pub(crate) fn finish_unrelayed(self) -> Finished {
+        if !self.messages.commands.is_empty() {
+            if self.handle.do_collected_messages_await_commits() {
+                return self.finish_behind_messages(Queue::Unrelayed, None, true);
+            }
+            self.handle.publish_unrelayed(&self.messages.commands);
+        }
+        Finished { waits: self.finish(), messages: None }
+    }
+
+    /// As [`Self::finish`] for a relayed request, and queues the collected messages.
     ///
     /// Messages with an `id` wait for the commit, because their client's node can send them again. A script's messages exist only here,
-    /// so they leave together with its record, unless they [must wait](ShardHandle::do_script_messages_await_commits).
-    pub(crate) fn finish_publishing(mut self, slot: SlotId, id: Option<PublicationId>) -> Ran {
-        let Collected { commands, bytes } = std::mem::take(&mut self.messages);
-        if commands.is_empty() {
-            return Ran::InSlot { waits: self.finish(), messages: None };
+    /// so they leave together with its record, unless they [must wait](ShardHandle::do_collected_messages_await_commits).
+    pub(crate) fn finish_relayed(self, slot: SlotId, id: Option<PublicationId>) -> Finished {
+        if self.messages.commands.is_empty() {
+            return Finished { waits: self.finish(), messages: None };
         }
-        let handle = self.handle.clone();
+        let awaits_commit = id.is_some() || self.handle.do_collected_messages_await_commits();
+        self.finish_behind_messages(Queue::Slot(slot), id, awaits_commit)
+    }
+
+    /// Queues the collected messages, and then ends the transaction.
+    fn finish_behind_messages(
+        mut self,
+        queue: Queue,
+        id: Option<PublicationId>,
+        awaits_commit: bool,
+    ) -> Finished {
+        let Collected { commands, bytes } = std::mem::take(&mut self.messages);
         let (tell_waits, waits) = oneshot::channel();
         let (done, delivered) = oneshot::channel();
-        handle.queue_for_router(
-            handle.owner(slot),
-            ToRouter::Publish(Publication { slot, id, commands, waits, done }),
-        );
+        let publication = Publication { queue, id, commands, waits, done };
+        self.handle.queue_for_router(queue.thread(&self.handle), ToRouter::Publish(publication));
         let waits = self.finish();
-        let awaits_commit = id.is_some() || handle.do_script_messages_await_commits();
         let _ = tell_waits.send(if awaits_commit { waits.clone() } else { Waits::new() });
-        Ran::InSlot { waits, messages: Some(Underway { delivered, bytes }) }
+        Finished { waits, messages: Some(Underway { delivered, bytes }) }
     }
 }

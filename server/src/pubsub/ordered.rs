@@ -1,31 +1,49 @@
-//! Sends the messages of an unsharded database's transactions and scripts from its primary, in the order of their commits.
+//! Sends the messages of transactions and scripts in the order of their commits.
 //!
-//! Each database has a queue on its shard's thread. That thread's outboxes keep the order.
+//! Each [`Queue`] is on one thread. That thread's outboxes keep the order.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use carousel_node::clients::pubsub::{MapVersion, PublicationId, Sending};
-use carousel_protocol::SlotId;
+use carousel_protocol::{ShardId, SlotId};
 use carousel_relay::Requests;
 use carousel_runtime::current;
 use carousel_shard::merge::elements;
 use futures::StreamExt as _;
 use futures::channel::{mpsc, oneshot};
 
-use super::transport::Publisher;
+use super::transport::{PUBLISHER_PAUSE, Publisher};
 use crate::plan::is_publish;
 use crate::relay::Router;
-use crate::worker::{Publication, Since};
+use crate::worker::{Publication, ShardHandle, Since};
+
+/// Messages that keep their order.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Queue {
+    /// Those of relayed requests on this slot, which is usually the home of an unsharded database.
+    Slot(SlotId),
+    /// Those of all clients that do not relay. On a lone node, their transactions may have any slots in common.
+    Unrelayed,
+}
+
+impl Queue {
+    pub(super) fn thread(self, handle: &ShardHandle) -> ShardId {
+        match self {
+            Self::Slot(slot) => handle.owner(slot),
+            Self::Unrelayed => ShardId(0),
+        }
+    }
+}
 
 /// The queues of one thread. Each entry holds up a reply, so the bounds of the connections also bound a queue.
-pub(crate) type Publications = RefCell<BTreeMap<SlotId, mpsc::UnboundedSender<(Publication, Since)>>>;
+pub(crate) type Publications = RefCell<BTreeMap<Queue, mpsc::UnboundedSender<(Publication, Since)>>>;
 
 impl Router {
     pub(crate) fn queue_publication(self: &Rc<Self>, publication: Publication) {
         let mut queues = self.publications.borrow_mut();
-        let queue = queues.entry(publication.slot).or_insert_with(|| {
+        let queue = queues.entry(publication.queue).or_insert_with(|| {
             let (sender, queue) = mpsc::unbounded();
             current::spawn(self.clone().publish_in_order(queue));
             sender
@@ -34,11 +52,19 @@ impl Router {
         let _ = queue.unbounded_send((publication, self.handle.since_now()));
     }
 
-    async fn publish_in_order(self: Rc<Self>, mut queue: mpsc::UnboundedReceiver<(Publication, Since)>) {
-        while let Some((Publication { id, commands, waits, done, .. }, since)) = queue.next().await {
-            if let Ok(waits) = waits.await
-                && self.handle.released_since(&waits, &mut Some(since)).await.is_ok()
-            {
+    async fn publish_in_order(self: Rc<Self>, mut queued: mpsc::UnboundedReceiver<(Publication, Since)>) {
+        while let Some((Publication { queue, id, commands, waits, done }, since)) = queued.next().await {
+            let Ok(waits) = waits.await else { continue };
+            if self.handle.released_since(&waits, &mut Some(since)).await.is_err() {
+                continue;
+            }
+            if queue == Queue::Unrelayed {
+                while self.handle.node.pubsub.is_congested() {
+                    current::sleep(PUBLISHER_PAUSE).await;
+                }
+                self.handle.publish_unrelayed(&commands);
+                let _ = done.send(0);
+            } else {
                 self.send_to_all(Publisher::Transaction(Sending { id, first_sent: None }), &commands, done);
             }
         }

@@ -40,6 +40,8 @@ const OPEN_CHUNKS_MAX: usize = 4;
 const KEPT_NS_MAX: u64 = 25_000_000_000;
 /// The pause between two attempts to reach such a node.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// How often a waiting publisher checks the outboxes for other nodes.
+pub(crate) const PUBLISHER_PAUSE: Duration = Duration::from_millis(1);
 
 /// What has published some messages.
 #[derive(Clone, Copy)]

@@ -26,7 +26,7 @@ use crate::execute::command::may_visit;
 use crate::execute::observe::Observer;
 use crate::execute::{error_reply, script};
 use crate::plan::{is_publish, is_script, may_write};
-use crate::pubsub::collected::Underway;
+use crate::pubsub::collected::{Finished, Underway};
 use crate::transaction::exec::{Atomic, Ran, execute_relayed, refusal_of_exec};
 use crate::worker::{ShardGuard, ShardHandle};
 
@@ -369,7 +369,7 @@ impl Execution {
         let caller = caller_of(handle, request, &options)?;
         let atomic = Atomic { caller, command: request.into(), slot: request.slot, options, until_ns };
         let ran = execute_relayed(handle, observer, atomic, &mut receiver.stamp, &mut results.out).await?;
-        let Ran::InSlot { waits, messages } = ran else { return Ok(Status::NeedsOtherSlots) };
+        let Ran::InSlot(Finished { waits, messages }) = ran else { return Ok(Status::NeedsOtherSlots) };
         if let Some(underway) = messages {
             self.message_bytes += underway.bytes;
             self.underway.push(underway);

@@ -148,7 +148,8 @@ impl Connection {
             (&mut self.session, self.multi.watched()),
             &mut self.batch.out,
         ) {
-            Ok(waits) => {
+            Ok(finished) => {
+                let waits = self.hold_for_messages(finished);
                 // A command may have turned on tracking, say, or changed a setting.
                 self.after_session_command(now);
                 Ok(self.replied(waits, writes, start))

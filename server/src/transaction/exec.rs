@@ -27,13 +27,13 @@ use crate::execute::migrate_target::PollGone;
 use crate::execute::observe::Observer;
 use crate::execute::script::Program;
 use crate::execute::session::{detached_session, execute_in_session};
-use crate::execute::{Executed, Failure, caller, copy, each_shard, error_reply, migrate, script, view};
+use crate::execute::{Failure, Transacted, caller, copy, each_shard, error_reply, migrate, script, view};
 use crate::plan::OneShard;
 use crate::plan::{CROSS_SLOT, Plan, Target, View, is_publish, is_script, is_write, may_write, route_owned};
-use crate::pubsub::collected::Underway;
+use crate::pubsub::collected::Finished;
 use crate::search::in_transaction::{begin_with_indexes, may_search};
 use crate::search::is_query;
-use crate::worker::{ShardGuard, ShardHandle, Waits};
+use crate::worker::{ShardGuard, ShardHandle};
 
 const EXEC_REPLIES_TOO_LONG: &str =
     "LIMIT The command was executed, but the replies of this transaction already have 256 MiB";
@@ -103,7 +103,7 @@ impl Exec {
         now: Now,
         (session, watches): (&mut Session, Watches<'_>),
         out: &mut Vec<u8>,
-    ) -> Result<Waits, NotNow> {
+    ) -> Result<Finished, NotNow> {
         let may_wait = |(_, plan): &(_, Plan)| match plan {
             Plan::Copy(_) => handle.shard_count > 1,
             plan => matches!(plan, Plan::Migrate | Plan::Report | Plan::Script(_)),
@@ -143,7 +143,7 @@ impl Exec {
         handle: &Rc<ShardHandle>,
         (session, watches): (&mut Session, Watches<'_>),
         poll_gone: &mut PollGone<'_>,
-    ) -> Result<Executed, Failure> {
+    ) -> Result<Transacted, Failure> {
         let Some(owner) = self.other_thread(handle) else {
             return Ok(self.execute_here(handle, (session, watches), poll_gone).await?);
         };
@@ -168,7 +168,7 @@ impl Exec {
         handle: &Rc<ShardHandle>,
         (session, watches): (&mut Session, Watches<'_>),
         poll_gone: &mut PollGone<'_>,
-    ) -> Result<Executed, Refusal> {
+    ) -> Result<Transacted, Refusal> {
         let footprint = if self.steps.iter().any(|(_, plan)| needs_locks(*plan)) {
             self.footprint.with_locks()
         } else {
@@ -176,9 +176,9 @@ impl Exec {
         };
         let transaction = Transaction::begin(handle, caller(handle, session), footprint).await?;
         let mut out = Vec::new();
-        let waits =
+        let finished =
             execute_steps(transaction, (session, watches), self.steps, Some(poll_gone), &mut out).await;
-        Ok(Executed { reply: out, waits })
+        Ok(Transacted { reply: out, finished })
     }
 }
 
@@ -190,7 +190,7 @@ async fn execute_steps(
     steps: Vec<(OwnedCommand, Plan)>,
     poll_gone: Option<&mut PollGone<'_>>,
     out: &mut Vec<u8>,
-) -> Waits {
+) -> Finished {
     let handle = &transaction.handle.clone();
     let now = transaction.now;
     transaction.begin_exec();
@@ -199,7 +199,7 @@ async fn execute_steps(
     }
     if dirty.is_set() {
         ReplyWriter::new(out, session.version).null_array();
-        return transaction.finish();
+        return Finished { waits: transaction.finish(), messages: None };
     }
     ReplyWriter::new(out, session.version).array(steps.len());
     let context = Context::new(
@@ -208,7 +208,7 @@ async fn execute_steps(
         Keyspace::Stored(transaction),
         Restart::Never,
     );
-    run_steps(context, steps, (Some(session), poll_gone), out, end_step).await.finish()
+    run_steps(context, steps, (Some(session), poll_gone), out, end_step).await.finish_unrelayed()
 }
 
 fn needs_locks(plan: Plan) -> bool {
@@ -228,8 +228,8 @@ pub(crate) struct Atomic {
 
 /// How an [`Atomic`] request has ended, unless it was refused.
 pub(crate) enum Ran {
-    /// The request has been executed. Its reply waits for these commits, and for its messages.
-    InSlot { waits: Waits, messages: Option<Underway> },
+    /// The request has been executed.
+    InSlot(Finished),
     /// A script needs other slots, or its guard has stopped it. Nothing has changed.
     NeedsOtherSlots,
 }
@@ -292,7 +292,7 @@ pub(crate) async fn execute_relayed(
         let waits = transaction.finish();
         return admitted.map(|_| {
             ReplyWriter::new(out, caller.version).null_array();
-            Ran::InSlot { waits, messages: None }
+            Ran::InSlot(Finished { waits, messages: None })
         });
     };
     if is_exec {
@@ -328,7 +328,7 @@ pub(crate) async fn execute_relayed(
         }
     });
     let id = options.client.publication.map(|(origin, number)| PublicationId { origin, slot, number });
-    Ok(context.finish_publishing(slot, id))
+    Ok(Ran::InSlot(context.finish_relayed(slot, id)))
 }
 
 /// Whether a script of a transaction follows a write command, and so could not start again.
@@ -390,6 +390,9 @@ pub(super) async fn run_steps(
                 }
             }
             _ if session.is_none() && is_publish(spec) => context.publish(command.clone(), false, out),
+            _ if is_publish(spec) && handle.takes_message(&command) => {
+                context.publish_unrelayed(command.clone(), context.caller.version, out)
+            }
             _ if is_query(spec) => out.extend(Box::pin(context.query(command.clone(), false)).await),
             _ if let Keyspace::Copied(copies) = &mut context.keyspace => {
                 copies.workspace.execute(&command, context.caller.version, out)

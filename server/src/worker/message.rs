@@ -46,13 +46,13 @@ pub(crate) enum ToRouter {
     NewMap,
     /// A transaction across nodes is overdue.
     Recovery(carousel_shard::distributed::Recovery),
-    /// A request in an unsharded database has published.
+    /// A transaction or script has published.
     Publish(Publication),
 }
 
-/// The messages of one request, on their way to the queue of their database.
+/// The messages of one request, on their way to their queue.
 pub(crate) struct Publication {
-    pub(crate) slot: carousel_protocol::SlotId,
+    pub(crate) queue: crate::pubsub::ordered::Queue,
     pub(crate) id: Option<carousel_node::clients::pubsub::PublicationId>,
     pub(crate) commands: Vec<carousel_shard::command::OwnedCommand>,
     /// What they wait for. That is known once their transaction has ended.

@@ -4,8 +4,7 @@ import json
 import shutil
 import signal
 import subprocess
-from contextlib import ExitStack, contextmanager
-from pathlib import Path
+from contextlib import ExitStack
 
 import pytest
 
@@ -15,6 +14,7 @@ from harness import eventually
 from healing import assert_healed, await_primaries, await_problem, dataset, form, prepare, write
 from moments import Program
 from ports import Client, ask, info, multi, primary_port, tags_at
+from stalls import make_stallable, stalled
 
 pytestmark = pytest.mark.usefixtures("remove_nodes")
 
@@ -181,21 +181,7 @@ def test_other_members_know_that_a_log_has_lost_its_end(tmp_path):
 @pytest.fixture
 def stallable(tmp_path):
     """Three members for `stalled`, the config leader first."""
-    library = tmp_path / "stalled_disk.so"
-    harness.run_tool(["cc", "-shared", "-fPIC", "-o", library, Path(__file__).with_name("stalled_disk.c")])
-    nodes = prepare(tmp_path)
-    for node in nodes:
-        node.stall_flag = tmp_path / f"stalled-{node.port}"
-        node.argv[:0] = ["env", f"LD_PRELOAD={library}", f"STALLED_DISK={node.stall_flag}"]
-    return healing.leader_first(form(nodes))
-
-
-@contextmanager
-def stalled(node, prefix=""):
-    """Stalls the syncs of the files whose paths in the data directory begin with `prefix`."""
-    node.stall_flag.symlink_to(node.directory / prefix)
-    yield
-    node.stall_flag.unlink()
+    return healing.leader_first(form(make_stallable(tmp_path, prepare(tmp_path))))
 
 
 @pytest.mark.parametrize(

@@ -270,8 +270,11 @@ impl Host<'_> {
             self.context.publish(command, true, out);
             return Ok(());
         }
-        let Context { handle, caller, has_effects, .. } = &mut *self.context;
-        *has_effects |= is_publish(command.spec);
+        if is_publish(command.spec) && self.handle.takes_message(&command) {
+            self.context.publish_unrelayed(command, self.context.caller.version, out);
+            return Ok(());
+        }
+        let Context { handle, caller, .. } = &mut *self.context;
         self.session.database = caller.database.plain();
         self.session.version = caller.version;
         execute_in_session(&command, self.session, handle, out, handle.now());

@@ -30,7 +30,8 @@ use super::context::{Context, Keyspace, Restart};
 use super::coroutine::{Stack, Suspender};
 use super::observe::Observer;
 use super::session::detached_session;
-use super::{Executed, error_reply};
+use super::{Transacted, error_reply};
+use crate::pubsub::collected::Finished;
 use crate::transaction::footprint::Footprint;
 use crate::transaction::local::Transaction;
 use crate::worker::ShardHandle;
@@ -55,13 +56,13 @@ pub(crate) async fn execute(
     (caller, observer): (Caller, Observer),
     mut command: OwnedCommand,
     mut slot: Option<SlotId>,
-) -> Result<Executed, Refusal> {
+) -> Result<Transacted, Refusal> {
     let mut restart = if handle.has_other_members() { Restart::OnSlot } else { Restart::Never };
     observer.show(&handle, command.borrowed(), false);
     loop {
         let program = match Program::find(&handle, command.spec, command.argv()) {
             Ok(program) => program,
-            Err(text) => return Ok(Executed::ready(error_reply(&text))),
+            Err(text) => return Ok(Transacted { reply: error_reply(&text), finished: Finished::default() }),
         };
         let mut footprint = Footprint::of(&handle, std::iter::once((command.spec, command.argv())), slot);
         footprint.writes = !program.is_read_only;
@@ -75,9 +76,9 @@ pub(crate) async fn execute(
         (context, command) = run(context, program, command, slot, &mut reply).await;
         slot = context.restarts_on;
         restart = Restart::Never;
-        let waits = context.finish();
+        let finished = context.finish_unrelayed();
         if slot.is_none() {
-            return Ok(Executed { reply, waits });
+            return Ok(Transacted { reply, finished });
         }
     }
 }

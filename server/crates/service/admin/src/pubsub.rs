@@ -2,7 +2,7 @@
 
 use carousel_commands::error::subcommand_syntax_error;
 use carousel_commands::subcommand::{help, subcommand};
-use carousel_node::clients::pubsub::{Forward, Kind, Message, confirm};
+use carousel_node::clients::pubsub::{Kind, Message, confirm};
 use carousel_node::clients::session::Session;
 use carousel_node::{MapView, NodeView};
 use carousel_protocol::command_table::{CommandId, CommandSpec};
@@ -20,11 +20,7 @@ pub(super) fn execute(
     reply: &mut ReplyWriter<'_>,
 ) {
     match spec.id {
-        CommandId::Publish => {
-            let message = Message { is_sharded: false, channel: argv.get(1), payload: argv.get(2) };
-            reply.integer(node.publish(message, Forward::ToAll) as i64);
-        }
-        CommandId::SPublish => spublish(argv, session, node, reply),
+        CommandId::Publish | CommandId::SPublish => publish(spec, argv, session, node, reply),
         CommandId::Subscribe => subscribe(Kind::Channel, "subscribe", argv, session, node, reply),
         CommandId::PSubscribe => subscribe(Kind::Pattern, "psubscribe", argv, session, node, reply),
         CommandId::SSubscribe => ssubscribe(argv, session, node, reply),
@@ -102,16 +98,20 @@ fn ssubscribe(argv: Argv<'_>, session: &mut Session, node: &NodeView, reply: &mu
     }
 }
 
-fn spublish(argv: Argv<'_>, session: &Session, node: &NodeView, reply: &mut ReplyWriter<'_>) {
+fn publish(
+    spec: &CommandSpec,
+    argv: Argv<'_>,
+    session: &Session,
+    node: &NodeView,
+    reply: &mut ReplyWriter<'_>,
+) {
     let map = node.map();
-    let slot = key_slot(argv.get(1));
-    let forward = match map.run_of(slot) {
-        Some(run) if run.primary() == map.me => Forward::To(&run.replicas),
-        None if !map.joined() && !map.has_left() => Forward::Nowhere,
-        _ => return reply.error(&redirect(slot, &map, node, session)),
-    };
-    let message = Message { is_sharded: true, channel: argv.get(1), payload: argv.get(2) };
-    reply.integer(node.publish(message, forward) as i64);
+    let message =
+        Message { is_sharded: spec.id == CommandId::SPublish, channel: argv.get(1), payload: argv.get(2) };
+    match map.forward_of(message) {
+        Some(forward) => reply.integer(node.publish(message, forward) as i64),
+        None => reply.error(&redirect(key_slot(message.channel), &map, node, session)),
+    }
 }
 
 /// The error for a shard channel that this node does not serve.

@@ -1,6 +1,6 @@
 //! The parts of publish and subscribe that depend on the settings and on the cluster's map.
 
-use carousel_protocol::SlotId;
+use carousel_protocol::{SlotId, key_slot};
 use carousel_runtime::clock;
 use carousel_settings::Settings;
 
@@ -13,6 +13,20 @@ use crate::limits;
 
 /// The outboxes for all other nodes share `maxmemory` divided by this.
 const OUTBOXES_PART_OF_MAXMEMORY: u64 = 16;
+
+impl MapView {
+    /// The other nodes that get a message of a client that does not relay. `None` for a shard channel of another primary.
+    pub fn forward_of(&self, message: Message<'_>) -> Option<Forward<'_>> {
+        if !message.is_sharded {
+            return Some(Forward::ToAll);
+        }
+        match self.run_of(key_slot(message.channel)) {
+            Some(run) if run.primary() == self.me => Some(Forward::To(&run.replicas)),
+            None if !self.joined() && !self.has_left() => Some(Forward::Nowhere),
+            _ => None,
+        }
+    }
+}
 
 impl NodeView {
     /// Delivers a message. Returns the number of subscriptions on this node that it matched.

@@ -208,26 +208,32 @@ impl PubSub {
         self.state.read().directory.counts(kind, unreachable).filter_map(|counts| counts.get(name)).sum()
     }
 
-    /// The subscriptions that a message would match. This count includes this node.
-    pub fn receivers_in_cluster(&self, message: Message<'_>, unreachable: &BTreeSet<NodeId>) -> usize {
-        let kind = if message.is_sharded { Kind::ShardChannel } else { Kind::Channel };
-        let by_name = self.subscriber_count(kind, message.channel, None)
-            + self.remote_subscriber_count(kind, message.channel, unreachable);
-        if message.is_sharded {
-            return by_name;
-        }
+    /// The subscriptions on this node that a message would match.
+    pub fn receivers(&self, message: Message<'_>) -> usize {
+        let by_name = self.subscriber_count(kind_of(message), message.channel, None);
         let state = self.state.read();
-        let own =
-            state.names[Kind::Pattern as usize].iter().map(|(pattern, clients)| (pattern, clients.len()));
-        let remote = state
-            .directory
-            .counts(Kind::Pattern, unreachable)
-            .flatten()
-            .map(|(pattern, count)| (pattern, *count));
-        let matching =
-            own.chain(remote).filter(|(pattern, _)| glob_match(pattern, message.channel, Case::Sensitive));
-        by_name + matching.map(|(_, count)| count).sum::<usize>()
+        let patterns = state.names[Kind::Pattern as usize].iter();
+        let matching = patterns.filter(|(pattern, _)| matches(pattern, message));
+        by_name + matching.map(|(_, clients)| clients.len()).sum::<usize>()
     }
+
+    /// The same for all nodes.
+    pub fn receivers_in_cluster(&self, message: Message<'_>, unreachable: &BTreeSet<NodeId>) -> usize {
+        let own = self.receivers(message);
+        let by_name = self.remote_subscriber_count(kind_of(message), message.channel, unreachable);
+        let state = self.state.read();
+        let patterns = state.directory.counts(Kind::Pattern, unreachable).flatten();
+        let matching = patterns.filter(|(pattern, _)| matches(pattern, message));
+        own + by_name + matching.map(|(_, count)| count).sum::<usize>()
+    }
+}
+
+fn kind_of(message: Message<'_>) -> Kind {
+    if message.is_sharded { Kind::ShardChannel } else { Kind::Channel }
+}
+
+fn matches(pattern: &[u8], message: Message<'_>) -> bool {
+    !message.is_sharded && glob_match(pattern, message.channel, Case::Sensitive)
 }
 
 impl Directory {

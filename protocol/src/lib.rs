@@ -17,6 +17,7 @@ pub mod size;
 mod slot_map;
 pub mod text;
 pub mod varint;
+pub mod zone;
 
 pub use ids::{Database, Epoch, Incarnation, NodeId, Position, Seq, ShardId, SlotId, has_hash_tag, key_slot};
 pub use slot_map::{SlotMap, SlotRun};

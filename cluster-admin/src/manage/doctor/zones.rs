@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use carousel_protocol::admin::ReplicaMap;
+use carousel_protocol::zone::canonical_zone;
 
 use super::observe::Node;
 use super::report::{Kind, Report};
@@ -10,7 +11,8 @@ use crate::human;
 
 /// Slots with a copy in an unknown zone are left out.
 pub fn check(nodes: &[Node], map: &ReplicaMap, write_quorum: usize, report: &mut Report) {
-    let (unnamed, named): (Vec<_>, Vec<_>) = nodes.iter().partition(|node| node.setting("zone").is_empty());
+    let zone = |node: &Node| canonical_zone(node.setting("zone"));
+    let (unnamed, named): (Vec<_>, Vec<_>) = nodes.iter().partition(|node| zone(node).is_empty());
     if named.is_empty() && unnamed.len() > 1 {
         report
             .notes
@@ -23,13 +25,12 @@ pub fn check(nodes: &[Node], map: &ReplicaMap, write_quorum: usize, report: &mut
             "Restart it with the setting 'zone', and run 'cluster-admin rebalance'.",
         );
     }
-    let zone_of: BTreeMap<&str, &str> =
-        named.iter().map(|node| (&*node.address, node.setting("zone"))).collect();
+    let zone_of: BTreeMap<&str, String> = named.iter().map(|node| (&*node.address, zone(node))).collect();
     let mut slots_only_in: BTreeMap<&str, u64> = BTreeMap::new();
     let mut needed_for_writes = BTreeSet::new();
     for range in map.ranges.iter().filter(|range| range.replicas.len() > 1) {
         let zones: Option<Vec<&str>> =
-            range.replicas.iter().map(|node| zone_of.get(&**node).copied()).collect();
+            range.replicas.iter().map(|node| zone_of.get(&**node).map(String::as_str)).collect();
         let Some(zones) = zones else { continue };
         for zone in BTreeSet::from_iter(zones.iter().copied()) {
             let copies_elsewhere = zones.iter().filter(|other| **other != zone).count();

@@ -3,6 +3,8 @@
 //!
 //! Members that are leaving do not count, and lose their vote as soon as others can take it. A leader never takes away its own
 //! vote: it hands the leadership to a voter that stays. A member that is merely dead keeps its vote.
+//!
+//! The voters are spread over the zones as evenly as the members allow, so that the loss of a zone leaves a majority if it can.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -89,18 +91,20 @@ fn vote_step(state: &ClusterState, group: &Group) -> Option<Step> {
     let kept: BTreeSet<NodeId> = group.voters.iter().copied().filter(|id| staying.contains_key(id)).collect();
     let mut goal = &kept | &promotions(&staying, &kept, &group.ready);
     while goal.len() > target {
-        let zone = |id: &NodeId| &staying[id].spec.zone;
-        let voters_beside = |id: &NodeId| goal.iter().filter(|other| zone(other) == zone(id)).count();
-        let is_spare = |id: &&NodeId| (**id != group.leader, !group.ready.contains(id), voters_beside(id));
+        let crowd = |id: &NodeId| voters_in_zone_of(id, &staying, &goal);
+        let is_spare = |id: &&NodeId| (**id != group.leader, !group.ready.contains(id), crowd(id));
         let spare = *goal.iter().max_by_key(is_spare)?;
         goal.remove(&spare);
+    }
+    if goal == group.voters {
+        goal = better_spread(&staying, group)?;
     }
     // While a leaving voter is still a member, the group waits for a successor rather than shrink below its target.
     let lacks_successor =
         goal.len() < target.min(group.voters.len()) && !group.voters.is_disjoint(&state.leaving);
     // A change to voters that are mostly down could never be committed, and would block every entry behind it.
     let has_majority = 2 * goal.difference(&group.unreachable).count() > goal.len();
-    if goal == group.voters || lacks_successor || !has_majority {
+    if lacks_successor || !has_majority {
         return None;
     }
     if goal.contains(&group.leader) {
@@ -114,6 +118,28 @@ fn vote_step(state: &ClusterState, group: &Group) -> Option<Step> {
     (with_successors != group.voters).then_some(Step::Voters(with_successors))
 }
 
+fn voters_in_zone_of(id: &NodeId, members: &BTreeMap<NodeId, Member>, voters: &BTreeSet<NodeId>) -> usize {
+    let zone = members[id].spec.failure_zone();
+    voters.iter().filter(|voter| members[*voter].spec.failure_zone() == zone).count()
+}
+
+/// The voters after one has given its vote to a learner whose zone has at least two fewer. `None` if there is no such pair.
+fn better_spread(members: &BTreeMap<NodeId, Member>, group: &Group) -> Option<BTreeSet<NodeId>> {
+    let crowd = |id: &NodeId| voters_in_zone_of(id, members, &group.voters);
+    // A crowded zone has a voter besides the leader.
+    let followers = group.voters.iter().filter(|id| **id != group.leader);
+    let giver = followers.max_by_key(|id| (crowd(id), !group.ready.contains(id)))?;
+    let learners = group.ready.difference(&group.voters).filter(|id| members.contains_key(id));
+    let taker = learners.min_by_key(|id| crowd(id))?;
+    if crowd(giver) < crowd(taker) + 2 {
+        return None;
+    }
+    let mut voters = group.voters.clone();
+    voters.remove(giver);
+    voters.insert(*taker);
+    Some(voters)
+}
+
 /// Learners to promote: as many as bring the group to the largest odd number of voters that it should and can
 /// have, since an even one only adds a node whose loss counts. New zones first, then by id.
 fn promotions(
@@ -125,17 +151,14 @@ fn promotions(
         caught_up.iter().filter(|id| members.contains_key(id) && !voters.contains(id)).copied().collect();
     let possible = voter_target(members.len()).min(voters.len() + learners.len());
     let target = possible.saturating_sub(usize::from(possible.is_multiple_of(2)));
-    let zone = |id: &NodeId| members.get(id).map(|member| member.spec.zone.as_str()).unwrap_or_default();
-    let mut zones: Vec<&str> = voters.iter().map(zone).collect();
-    let mut promoted = BTreeSet::new();
-    while voters.len() + promoted.len() < target {
-        let voters_in = |id: &NodeId| zones.iter().filter(|other| **other == zone(id)).count();
-        let Some(next) = learners.iter().min_by_key(|id| voters_in(id)).copied() else { break };
+    let mut all = voters.clone();
+    while all.len() < target {
+        let crowd = |id: &&NodeId| voters_in_zone_of(id, members, &all);
+        let Some(next) = learners.iter().min_by_key(crowd).copied() else { break };
         learners.remove(&next);
-        zones.push(zone(&next));
-        promoted.insert(next);
+        all.insert(next);
     }
-    promoted
+    &all - voters
 }
 
 fn step_from(metrics: &Metrics, state: &ClusterState, unreachable: &BTreeSet<NodeId>) -> Option<Step> {
@@ -332,6 +355,24 @@ mod tests {
         group.nodes.remove(&id(3));
         let unknown = BTreeMap::from([(id(3), BasicNode::new("h:102"))]);
         assert_eq!(next_step(&state, &group), Some(Step::Nodes(ChangeMembers::AddNodes(unknown))));
+    }
+
+    #[test]
+    fn a_vote_moves_from_a_crowded_zone_to_a_new_one() {
+        let step = |zones: &[&str], voters: &[u8], dead: &[u8]| {
+            let (mut state, mut group) = cluster(zones.len(), voters);
+            state.members = members(zones);
+            dead.iter().for_each(|n| kill(&mut group, *n));
+            next_step(&state, &group)
+        };
+        let to = |voters: &[u8]| Some(Step::Voters(ids(voters)));
+        assert_eq!(step(&["a", "a", "b", "c"], &[1, 2, 3], &[]), to(&[1, 3, 4]));
+        assert_eq!(step(&["a", "A", "b", "c"], &[1, 2, 3], &[]), to(&[1, 3, 4]));
+        assert_eq!(step(&["b", "a", "a", "c"], &[1, 2, 3], &[2]), to(&[1, 3, 4]), "the dead one gives it");
+        assert_eq!(step(&["a", "a", "a", "b", "c", "c"], &[1, 2, 3, 4, 5], &[]), to(&[1, 2, 4, 5, 6]));
+        assert_eq!(step(&["a", "a", "b", "c"], &[1, 3, 4], &[]), None);
+        assert_eq!(step(&["a", "a", "b", "b"], &[1, 2, 3], &[]), None, "an exchange would gain nothing");
+        assert_eq!(step(&["a", "a", "b", "c"], &[1, 2, 3], &[4]), None, "the new zone is down");
     }
 
     #[test]

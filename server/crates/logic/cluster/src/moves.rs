@@ -107,9 +107,9 @@ impl ClusterState {
 
     /// Whether two members name the same zone.
     pub(crate) fn share_zone(&self, a: NodeId, b: NodeId) -> bool {
-        let zone =
-            |node| self.members.get(&node).map(|member| &member.spec.zone).filter(|zone| !zone.is_empty());
-        zone(a).is_some() && zone(a) == zone(b)
+        let (Some(a), Some(b)) = (self.members.get(&a), self.members.get(&b)) else { return false };
+        let zone = a.spec.failure_zone();
+        !zone.is_empty() && zone == b.spec.failure_zone()
     }
 }
 
@@ -117,7 +117,7 @@ pub(crate) fn placement_members(state: &ClusterState, excluded: &BTreeSet<NodeId
     let weight = |id: NodeId| if excluded.contains(&id) { 0 } else { state.weight_of(id) };
     let members = state.members.iter();
     members
-        .map(|(&id, member)| PlacementMember { id, weight: weight(id), zone: member.spec.zone.clone() })
+        .map(|(&id, member)| PlacementMember { id, weight: weight(id), zone: member.spec.failure_zone() })
         .collect()
 }
 

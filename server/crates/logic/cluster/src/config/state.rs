@@ -111,6 +111,13 @@ pub struct MemberSpec {
     pub process: u64,
 }
 
+impl MemberSpec {
+    /// Its zone, in the form in which zones are compared.
+    pub fn failure_zone(&self) -> String {
+        carousel_protocol::zone::canonical_zone(&self.zone)
+    }
+}
+
 /// A member as agreed.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Member {

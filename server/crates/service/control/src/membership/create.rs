@@ -281,5 +281,5 @@ fn check_keys_fit(create: &ConfigCommand, nodes: &[Newcomer]) -> Result<()> {
 }
 
 fn placement_member(Newcomer { spec, .. }: &Newcomer) -> PlacementMember {
-    PlacementMember { id: spec.id, weight: spec.weight, zone: spec.zone.clone() }
+    PlacementMember { id: spec.id, weight: spec.weight, zone: spec.failure_zone() }
 }

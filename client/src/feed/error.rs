@@ -7,7 +7,7 @@ pub enum FeedError {
     /// No node answers, or some slots are not served. An open feed waits instead.
     #[error("{0}")]
     Unavailable(String),
-    /// The user lacks a permission, or a reply is malformed.
+    /// The login is refused, the user lacks a permission, or a reply is malformed.
     #[error("{0}")]
     Refused(String),
     /// The server has no feeds: it is not Carousel, or its `CAROUSEL` command is disabled.

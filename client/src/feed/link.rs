@@ -1,6 +1,7 @@
 //! One node's connection, and the requests of the feed on it.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -8,14 +9,22 @@ use carousel_protocol::feed::{Positions, Sources};
 use tokio::sync::Mutex;
 
 use super::FeedError;
-use crate::{Address, ConnectOptions, Connection, Reply};
+use crate::{Address, ClientError, ConnectOptions, Connection, Reply};
 
 /// A node that sends nothing for this long while it owes a reply is given up.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
 
 /// Connects when it is used. Clones share the connection.
 #[derive(Clone)]
-pub struct Link(Arc<(Address, ConnectOptions, Mutex<Option<Connection>>)>);
+pub struct Link(Arc<Shared>);
+
+struct Shared {
+    address: Address,
+    options: ConnectOptions,
+    connection: Mutex<Option<Connection>>,
+    /// The last attempt to connect has ended with a refused login.
+    is_refused: AtomicBool,
+}
 
 /// Where a read of a shard's backlog goes on: its run, and the offset.
 pub(super) type Place = (u64, u64);
@@ -37,29 +46,36 @@ pub(super) struct Page {
 impl Link {
     /// Nothing is connected yet.
     pub fn new(address: Address, options: &ConnectOptions) -> Self {
-        Self(Arc::new((address, options.clone(), Mutex::default())))
+        let options = options.clone();
+        Self(Arc::new(Shared { address, options, connection: Mutex::default(), is_refused: false.into() }))
     }
 
     /// The node.
     pub fn address(&self) -> &Address {
-        &self.0.0
+        &self.0.address
+    }
+
+    /// Whether the node has refused the last login.
+    pub(super) fn is_refused(&self) -> bool {
+        self.0.is_refused.load(Ordering::Relaxed)
+    }
+
+    pub(super) async fn connect(&self) -> Result<Connection, FeedError> {
+        let Shared { address, options, connection, is_refused } = &*self.0;
+        let mut shared = connection.lock().await;
+        if let Some(open) = shared.clone().filter(|connection| !connection.is_closed()) {
+            return Ok(open);
+        }
+        let connected = Box::pin(Connection::connect(address, options)).await;
+        is_refused.store(connected.as_ref().is_err_and(is_refused_login), Ordering::Relaxed);
+        let new = connected.map_err(|error| FeedError::Unavailable(error.to_string()))?;
+        Ok(shared.insert(new).clone())
     }
 
     /// Sends one request. An error reply is an error.
     pub async fn call(&self, args: &[&[u8]]) -> Result<Reply, FeedError> {
-        let (address, options, shared) = &*self.0;
-        let connection = {
-            let mut shared = shared.lock().await;
-            match shared.clone().filter(|connection| !connection.is_closed()) {
-                Some(connection) => connection,
-                None => {
-                    let connected = Box::pin(Connection::connect(address, options)).await;
-                    shared
-                        .insert(connected.map_err(|error| FeedError::Unavailable(error.to_string()))?)
-                        .clone()
-                }
-            }
-        };
+        let address = self.address();
+        let connection = self.connect().await?;
         let mut request = std::pin::pin!(connection.request(args));
         let reply = loop {
             match tokio::time::timeout(SILENCE_MAX, &mut request).await {
@@ -108,6 +124,11 @@ impl Link {
             self.address()
         ))
     }
+}
+
+/// `why` has the server's own error.
+fn is_refused_login(error: &ClientError) -> bool {
+    matches!(error, ClientError::Connect { why, .. } if why.contains("WRONGPASS") || why.contains("NOAUTH"))
 }
 
 fn refusal(address: &Address, text: &str) -> FeedError {

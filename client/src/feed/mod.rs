@@ -6,6 +6,7 @@
 mod check;
 mod error;
 mod link;
+mod login;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,6 +20,7 @@ pub use self::check::Check;
 pub use self::error::FeedError;
 pub use self::link::Link;
 use self::link::{Page, Place};
+use self::login::{REFUSAL_PATIENCE, check_login};
 use crate::{Address, ConnectOptions};
 
 /// The pause after a failed request, and between two looks for missing records.
@@ -68,6 +70,7 @@ enum Done {
     /// What was searched for, the entries found, and whether all shards have answered.
     Search(Positions, Vec<Bytes>, bool),
     Check(Positions, Check),
+    Login(Result<(), FeedError>),
 }
 
 /// See the module. It works only while [`Self::step`] is called.
@@ -86,6 +89,8 @@ pub struct Feed {
     /// When to ask for the members, and whether that is under way.
     sources_due: Option<Instant>,
     is_asking_sources: bool,
+    /// When the login is tried at all nodes, while some node refuses it.
+    login_due: Option<Instant>,
     /// `None` while a search is under way.
     review_due: Option<Instant>,
     /// Likewise for a check. The records of a source that has gone back in time may look like repeats, so only a check shows that.
@@ -114,6 +119,7 @@ impl Feed {
             members: None,
             sources_due: None,
             is_asking_sources: false,
+            login_due: None,
             review_due: Some(now),
             check_due: Some(now + SOURCES_PAUSE),
             has_silent_slots: false,
@@ -175,10 +181,23 @@ impl Feed {
             self.is_asking_sources = true;
             self.tasks.spawn(async { Done::Sources(asked.await) });
         }
+        self.watch_login(now);
         let due = self.streams.values().filter_map(|stream| stream.due).fold(now + RETRY_PAUSE, Instant::min);
         tokio::select! {
             Some(done) = self.tasks.join_next() => self.take(done.expect("the tasks do not panic")),
             () = tokio::time::sleep_until(due) => Ok(()),
+        }
+    }
+
+    fn watch_login(&mut self, now: Instant) {
+        if !self.links().any(Link::is_refused) {
+            self.login_due = None;
+        } else if *self.login_due.get_or_insert(now + REFUSAL_PATIENCE) <= now {
+            self.login_due = None;
+            let unused =
+                self.addresses().into_iter().map(|address| Link::new(address, &self.options.connect));
+            let checked = check_login(unused.collect());
+            self.tasks.spawn(async { Done::Login(checked.await) });
         }
     }
 
@@ -245,6 +264,7 @@ impl Feed {
                     Err(error) => return Err(error),
                 }
             }
+            Done::Login(checked) => checked?,
             Done::Check(asked, check) => {
                 for (slot, head) in check.restarts.iter() {
                     if self.sequencer.position(slot) == asked.get(slot) {

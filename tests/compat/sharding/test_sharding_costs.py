@@ -13,17 +13,18 @@ from moments import report
 from ports import ask
 
 pytestmark = pytest.mark.usefixtures("stop_servers")
-SAMPLE = re.compile(r'^carousel_(\w+)_total\{db="db0",prefix="(.*)"\} (\d+)$', re.MULTILINE)
+SAMPLE = re.compile(r'^carousel_(\w+)_total\{db="db0"\} (\d+)$', re.MULTILINE)
 WRITE_BOTH = "redis.call('INCR', KEYS[1]) return redis.call('INCR', ARGV[1])"
 
 
 def metrics(cluster):
-    """The sums over all nodes, by name and prefix."""
+    """The sums over all nodes, by name."""
     sums = Counter()
     for node in cluster.nodes:
         text = urllib.request.urlopen(f"http://{node.admin_address}/metrics", timeout=20).read().decode()
-        for name, prefix, value in SAMPLE.findall(text):
-            sums[name, prefix] += int(value)
+        assert "tags:" not in text, "the metrics show a part of a key's name"
+        for name, value in SAMPLE.findall(text):
+            sums[name] += int(value)
     return sums
 
 
@@ -44,10 +45,8 @@ def test_a_costly_prefix_is_counted_and_named_and_the_command_brings_it_back(tmp
 
     assert "Pass all its keys" in ask(node.port, "EVAL", WRITE_BOTH, 1, "queue:{a}", "job:1").text
     counted = metrics(cluster)
-    assert counted["cross_slot_requests", "cache:"] == counted["cross_slot_requests", "tags:"] == 3
-    assert counted["cross_slot_copied_bytes", "cache:"] == 0
-    assert 50_000 < counted["cross_slot_copied_bytes", "tags:"] < 51_000
-    assert counted["script_partial_runs", "queue:"] == counted["script_partial_runs", "job:"] == 1
+    assert (counted["cross_slot_requests"], counted["script_partial_runs"]) == (6, 1)
+    assert 50_000 < counted["cross_slot_copied_bytes"] < 51_000
     listed = {cost["prefix"]: cost for cost in report(node, "database", "list")["costs"]}
     assert (listed["cache:"]["requests"], listed["job:"]["partial_runs"]) == (3, 1)
     assert re.search(r"tags: +3 +0 +4\d\.\d KiB +0 +0", admin(node, "database", "list"))
@@ -59,7 +58,7 @@ def test_a_costly_prefix_is_counted_and_named_and_the_command_brings_it_back(tmp
     admin(node, *command)
     for number, one in enumerate(cluster.nodes, 1):
         assert ask(one.port, "EVAL", WRITE_BOTH, 1, "queue:{a}", "job:1") == number
-    assert metrics(cluster)["cross_slot_scripts", "queue:"] == 0
+    assert metrics(cluster)["cross_slot_scripts"] == 0
     assert costly(node) == []
 
     # A script in the home fails at a spread key, and that key's prefix gets the count.

@@ -1,39 +1,41 @@
 //! The metrics of what requests cost because their keys are spread.
+//!
+//! They name no prefix: that is a part of a key's name, and metrics go to people and systems that may not read keys.
 
-use carousel_node::{NodeView, clock};
-use carousel_protocol::prefixes::PrefixCost;
+use carousel_node::NodeView;
+use carousel_node::metrics::Cost;
 
 use super::text::Exposition;
 
-/// A counter with one sample for each prefix.
-struct ByPrefix {
+/// A counter with one sample for each database.
+struct ByDatabase {
     name: &'static str,
     help: &'static str,
-    value: fn(&PrefixCost) -> u64,
+    value: fn(&Cost) -> u64,
 }
 
-const COUNTERS: [ByPrefix; 5] = [
-    ByPrefix {
+const COUNTERS: [ByDatabase; 5] = [
+    ByDatabase {
         name: "carousel_cross_slot_requests_total",
         help: "Requests of this node's clients that have run as transactions across slots.",
         value: |cost| cost.requests,
     },
-    ByPrefix {
+    ByDatabase {
         name: "carousel_cross_slot_scripts_total",
         help: "Requests across slots with a script, which has run on copies of its keys.",
         value: |cost| cost.scripts,
     },
-    ByPrefix {
+    ByDatabase {
         name: "carousel_cross_slot_copied_bytes_total",
         help: "The values that requests across slots have copied.",
         value: |cost| cost.copied_bytes,
     },
-    ByPrefix {
+    ByDatabase {
         name: "carousel_cross_slot_limit_errors_total",
         help: "Requests across slots that have got the error LIMIT.",
         value: |cost| cost.limit_errors,
     },
-    ByPrefix {
+    ByDatabase {
         name: "carousel_script_partial_runs_total",
         help: "Scripts at this node's primaries that have written, and have then been refused another slot.",
         value: |cost| cost.partial_runs,
@@ -41,11 +43,11 @@ const COUNTERS: [ByPrefix; 5] = [
 ];
 
 pub(super) fn write(out: &mut Exposition, view: &NodeView) {
-    let costs = view.sharding_costs.read(clock::now());
-    for ByPrefix { name, help, value } in COUNTERS {
+    let costs = view.sharding_costs.totals();
+    for ByDatabase { name, help, value } in COUNTERS {
         let mut family = out.counters(name, help);
-        for cost in &costs {
-            family.sample(&[("db", &format!("db{}", cost.database)), ("prefix", &cost.prefix)], value(cost));
+        for (database, cost) in &costs {
+            family.sample(&[("db", &format!("db{database}"))], value(cost));
         }
     }
     out.gauge(

@@ -31,6 +31,16 @@ pub struct Cost {
     pub partial_runs: u64,
 }
 
+impl std::ops::AddAssign for Cost {
+    fn add_assign(&mut self, other: Self) {
+        self.requests += other.requests;
+        self.scripts += other.scripts;
+        self.copied_bytes += other.copied_bytes;
+        self.limit_errors += other.limit_errors;
+        self.partial_runs += other.partial_runs;
+    }
+}
+
 /// The prefixes of the spread keys that one request uses.
 #[derive(Clone, Default)]
 pub struct UsedPrefixes {
@@ -101,6 +111,8 @@ pub struct CostsByPrefix {
 #[derive(Default)]
 struct Table {
     rows: BTreeMap<String, Row>,
+    /// Each request counts once here.
+    total: Cost,
 }
 
 struct Row {
@@ -116,6 +128,10 @@ impl CostsByPrefix {
         if let Some(database) = prefixes.database.filter(|_| prefixes.used.is_empty()) {
             databases.entry(database).or_default().row(OTHER, now.mono_ns).add(cost);
         }
+        let used = BTreeSet::from_iter(prefixes.used.iter().map(|used| used.database));
+        for database in used.iter().copied().chain(prefixes.database.filter(|_| used.is_empty())) {
+            databases.entry(database).or_default().total += cost;
+        }
         let has_script = cost.scripts + cost.partial_runs > 0;
         for Used { database, prefix } in &prefixes.used {
             let table = databases.entry(*database).or_default();
@@ -129,6 +145,11 @@ impl CostsByPrefix {
                 table.shrink();
             }
         }
+    }
+
+    /// The costs of each database.
+    pub fn totals(&self) -> BTreeMap<u16, Cost> {
+        self.databases.lock().iter().map(|(database, table)| (*database, table.total)).collect()
     }
 
     /// The costs of all prefixes, in the order of their databases and names.
@@ -245,6 +266,7 @@ mod tests {
             [("a:", 1), ("b:", 1)]
         );
         assert_eq!(rows[0].used_with, BTreeSet::from(["b:".into()]));
+        assert_eq!(costs.totals()[&0].requests, 1);
     }
 
     #[test]

@@ -3,6 +3,7 @@
 import csv
 import os
 import re
+import shlex
 import shutil
 import socket
 import struct
@@ -81,13 +82,13 @@ def status_of(node, path):
 
 
 class Balancer(harness.Process):
-    def __init__(self, directory, nodes, name_server=None):
+    def __init__(self, directory, nodes, name_server=None, login=""):
         program = shutil.which("haproxy", path=f"{os.environ['PATH']}:/usr/sbin")
         assert program, "haproxy is missing: run tests/compat/install"
         port, self.stats_port = harness.free_port(), harness.free_port()
         self.ports = {name: node.port for name, node in zip("abc", nodes, strict=True)}
         config = directory / "haproxy.cfg"
-        recipe = manuals_config(port, nodes, name_server)
+        recipe = manuals_config(port, nodes, name_server).replace("option tcp-check\n", f"option tcp-check\n{login}\n")
         config.write_text(GLOBAL.format(host=harness.HOST, stats_port=self.stats_port) + recipe)
         super().__init__("haproxy", port, directory / "haproxy", [program, "-db", "-f", config])
 
@@ -139,6 +140,21 @@ def test_new_connections_go_to_the_primary_and_a_change_of_primary_closes_none(t
         eventually("the hand-over", lambda: primary_of(cluster) is not first)
         eventually("HAProxy prefers the new primary", lambda: prefers(primary_of(cluster)))
         assert client.call("INCR", "count") == 2
+
+
+def test_the_checks_pass_with_the_manuals_user_whatever_the_password_is(tmp_path, stop_servers):
+    cluster = harness.Cluster(tmp_path, shards=1).create(3, "--standalone")
+    manual = MANUAL.read_text()
+    cluster.admin("cli", *shlex.split(re.search("ACL SETUSER haproxy.*", manual)[0]))
+    cluster.admin("config", "set", "requirepass", "unknown-to-haproxy")
+    balancer = Balancer(tmp_path, cluster.nodes, login=re.search("tcp-check send AUTH[^`]*", manual)[0])
+    balancer.answers = balancer.servers
+    balancer.start()
+
+    def passed(backend):
+        return [row["check_status"] for row in balancer.servers(backend).values()].count("L7OK")
+
+    eventually("the checks pass", lambda: (passed("carousel"), passed("primary")) == (3, 1))
 
 
 def test_new_connections_leave_a_hung_primary_before_its_connections_are_closed(tmp_path, stop_servers):

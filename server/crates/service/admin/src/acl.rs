@@ -15,6 +15,8 @@ use carousel_protocol::resp::{Argv, ReplyWriter};
 use carousel_runtime::random::random_bytes;
 use carousel_settings::{Renames, Resolved};
 
+use crate::secrecy::{HIDDEN, may_see_passwords};
+
 const GENPASS_BITS_MAX: usize = 4096;
 
 pub(super) fn acl(
@@ -46,7 +48,7 @@ pub(super) fn acl(
             }
         }
         "GETUSER" => match table.named(argv.get(2)) {
-            Some(account) => describe(&shown(account, node), reply),
+            Some(account) => describe(&shown(account, node), may_see_passwords(session), reply),
             None => reply.null(),
         },
         "DRYRUN" => match table.named(argv.get(2)) {
@@ -68,7 +70,7 @@ fn shown(account: &Account, node: &NodeView) -> User {
     user
 }
 
-fn describe(user: &User, reply: &mut ReplyWriter<'_>) {
+fn describe(user: &User, shows_hashes: bool, reply: &mut ReplyWriter<'_>) {
     // Other users keep the reply of Redis, which some clients read by position.
     let shows_databases = user.has_database_rules();
     let permissions = |selector: &Selector, reply: &mut ReplyWriter<'_>| {
@@ -91,7 +93,9 @@ fn describe(user: &User, reply: &mut ReplyWriter<'_>) {
     user.flags().iter().for_each(|flag| reply.bulk(flag.as_bytes()));
     reply.bulk(b"passwords");
     reply.array(user.password_hashes.len());
-    user.password_hashes.iter().for_each(|hash| reply.bulk(hash.as_bytes()));
+    for hash in &user.password_hashes {
+        reply.bulk(if shows_hashes { hash.as_bytes() } else { HIDDEN });
+    }
     permissions(&user.selectors[0], reply);
     reply.bulk(b"selectors");
     reply.array(user.selectors.len() - 1);

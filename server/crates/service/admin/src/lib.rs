@@ -19,6 +19,7 @@ mod monitor;
 pub mod pubsub;
 mod quorum;
 mod scripting;
+mod secrecy;
 mod server;
 mod slot_map;
 mod slowlog;

@@ -12,6 +12,8 @@ use carousel_protocol::resp::{Argv, ReplyWriter};
 use carousel_settings::foreign::{self, FOREIGN};
 use carousel_settings::{Settings, SettingsChange, TABLE, password_bytes, table};
 
+use crate::secrecy::{HIDDEN, may_see_passwords};
+
 /// The time as seconds and microseconds.
 pub(super) fn time(reply: &mut ReplyWriter<'_>, now: Now) {
     reply.array(2);
@@ -28,7 +30,7 @@ pub(super) fn config(
 ) {
     let Some(sub) = subcommand(spec, argv, reply) else { return };
     match sub.name {
-        "GET" => get(argv, &node.settings(), reply),
+        "GET" => get(argv, session, &node.settings(), reply),
         "SET" => set(argv, session, node, reply),
         "RESETSTAT" => {
             node.reset_totals();
@@ -44,7 +46,7 @@ pub(super) fn config(
 }
 
 /// Every setting whose name matches a pattern, once, by name. One that is asked for by its name gets that, as it was written.
-fn get(argv: Argv<'_>, settings: &Settings, reply: &mut ReplyWriter<'_>) {
+fn get(argv: Argv<'_>, session: &Session, settings: &Settings, reply: &mut ReplyWriter<'_>) {
     let wanted = |name: &str| {
         argv.skip(2).iter().find(|pattern| glob_match(pattern, name.as_bytes(), Case::Insensitive))
     };
@@ -68,11 +70,13 @@ fn get(argv: Argv<'_>, settings: &Settings, reply: &mut ReplyWriter<'_>) {
     reply.map(values.len());
     for (shown, value) in values.values() {
         reply.bulk(shown);
-        reply.bulk(&if foreign::is_secret(shown) {
-            password_bytes(value)
+        if !foreign::is_secret(shown) || value.is_empty() {
+            reply.bulk(value.as_bytes());
+        } else if may_see_passwords(session) {
+            reply.bulk(&password_bytes(value));
         } else {
-            value.clone().into_bytes()
-        });
+            reply.bulk(HIDDEN);
+        }
     }
 }
 

@@ -342,6 +342,15 @@ pub fn pairs_of(reply: Reply) -> Vec<(String, String)> {
     }
 }
 
+/// Whether a reply to `ACL GETUSER` shows a user that is on, and needs no password.
+pub fn needs_no_password(user: &Reply) -> bool {
+    let mut fields = user.as_array().unwrap_or_default().chunks_exact(2);
+    let flags =
+        fields.find(|field| field[0].as_bytes() == Some(b"flags")).and_then(|field| field[1].as_array());
+    let has = |flag: &[u8]| flags.unwrap_or_default().iter().any(|one| one.as_bytes() == Some(flag));
+    has(b"on") && has(b"nopass")
+}
+
 fn shown(value: &str) -> String {
     if value.is_empty() { "\"\"".into() } else { printable(value) }
 }

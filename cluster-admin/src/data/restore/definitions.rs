@@ -11,7 +11,7 @@ use carousel_protocol::text::printable;
 use crate::connect::ask::Target;
 use crate::data::backup::manifest::Manifest;
 use crate::data::loader::Destination;
-use crate::manage::config::pairs_of;
+use crate::manage::config::{needs_no_password, pairs_of};
 use crate::manage::database::{arguments_for, change_words, command_line};
 
 /// Stores the settings, or sets them on a lone node. Returns notes.
@@ -68,33 +68,30 @@ pub(super) async fn restore_users(target: &Target, lines: &[u8]) -> Result<Vec<S
         .collect();
     users.retain(|words| !words.is_empty());
     users.sort_by_key(|words| words[0] == own);
-    let password = rule_for_shared_password(&connection).await?;
-    for mut words in users {
+    // If the user may not ask, `default` counts as protected.
+    let is_open = needs_no_password(&connection.request(&[b"ACL", b"GETUSER", b"default"]).await?);
+    for words in users {
         let name = words[0];
         let rules = &words[1..];
-        let has_login = rules.iter().any(|rule| matches!(*rule, b"nopass" | b"off" | [b'#', ..]));
-        if name == b"default" && !has_login {
-            notes.push("the user default is not restored: its only password was requirepass, which is not in a backup".into());
+        if name == b"default"
+            && let Some(why) = why_default_stays(rules, is_open)
+        {
+            notes.push(format!("the user default is not restored: {why}"));
             continue;
         }
         let what = format!("the user {}", printable(name));
-        if name == b"default" {
-            words.extend(password.as_deref());
-        }
-        call(&connection, &what, &[&[&b"ACL"[..], b"SETUSER", name, b"reset"], &words[1..]].concat()).await?;
+        call(&connection, &what, &[&[&b"ACL"[..], b"SETUSER", name, b"reset"], rules].concat()).await?;
     }
     Ok(notes)
 }
 
-/// The rule that keeps the target's `requirepass`. Under `server-scope cluster`, replacing the user `default` would remove it.
-async fn rule_for_shared_password(connection: &Connection) -> Result<Option<Vec<u8>>> {
-    let value = |reply: Reply| Some(reply.as_array()?.get(1)?.as_bytes()?.to_vec());
-    if value(connection.request(&[b"CONFIG", b"GET", b"server-scope"]).await?).as_deref() != Some(b"cluster")
-    {
-        return Ok(None);
+/// `rules` are the backup's for `default`. `is_open` says that the target's needs no password.
+fn why_default_stays(rules: &[&[u8]], is_open: bool) -> Option<&'static str> {
+    if !is_open {
+        return Some("the target keeps its own password and rules for it");
     }
-    let password = value(connection.request(&[b"CONFIG", b"GET", b"requirepass"]).await?);
-    Ok(password.filter(|text| !text.is_empty()).map(|text| [b">", &text[..]].concat()))
+    let has_login = rules.iter().any(|rule| matches!(*rule, b"nopass" | b"off" | [b'#', ..]));
+    (!has_login).then_some("its only password was requirepass, which is not in a backup")
 }
 
 async fn is_in_cluster(connection: &Connection) -> Result<bool> {

@@ -12,11 +12,11 @@ use futures::future::join_all;
 use super::report::{Kind, Report};
 use crate::connect::ask::Target;
 use crate::connect::wire::{Wire, info_field};
-use crate::manage::config::pairs_of;
+use crate::manage::config::{needs_no_password, pairs_of};
 
 pub const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What one node has said. It has no `Debug`, because the settings include passwords.
+/// What one node has said. It has no `Debug`, because the settings may include passwords.
 pub struct Node {
     pub address: String,
     pub weight: u64,
@@ -106,12 +106,4 @@ async fn ask(wire: &mut Wire, request: &str) -> Result<Reply> {
         Reply::Error(text) => bail!("it refuses {request}: {text}"),
         reply => Ok(reply),
     }
-}
-
-fn needs_no_password(user: &Reply) -> bool {
-    let mut fields = user.as_array().unwrap_or_default().chunks_exact(2);
-    let flags =
-        fields.find(|field| field[0].as_bytes() == Some(b"flags")).and_then(|field| field[1].as_array());
-    let has = |flag: &[u8]| flags.unwrap_or_default().iter().any(|one| one.as_bytes() == Some(flag));
-    has(b"on") && has(b"nopass")
 }

@@ -21,7 +21,7 @@ use carousel_peer::secret::Secret;
 use carousel_protocol::{NodeId, ShardId};
 use carousel_runtime::default_shards;
 use carousel_runtime::mailbox::{Mailbox, Sender, mailbox};
-use carousel_settings::{LogLevel, Settings, SettingsError, foreign, version};
+use carousel_settings::{LogLevel, Settings, SettingsError, version};
 use carousel_shard::{Shard, ShardOptions};
 use carousel_tls::AuthClients;
 use carousel_wal::{DataDir, DiskStorage, LogPosition};
@@ -31,6 +31,7 @@ use tokio::sync::mpsc;
 use crate::data_dir;
 pub use crate::data_dir::DirChoice;
 use crate::descriptors::clients_possible;
+use crate::redis_files;
 use crate::shard_start::spawn_shards;
 use crate::worker::{Cores, Message, ShardContext};
 use carousel_cluster::config::host_port;
@@ -76,8 +77,8 @@ pub fn run_in(
     let clients_possible = clients_possible(shard_count).saturating_sub(for_http + for_sentinel).max(1);
     let clients_wanted = settings.maxclients;
     settings.maxclients = clients_wanted.min(clients_possible);
+    redis_files::check(&settings)?;
     let dir = open_data_dir(&mut settings, dir_choice)?;
-    warn_of_redis_files(&settings);
     let me = dir.node_id();
     let hash_seed = u64::from_le_bytes(random_bytes());
     let options: Vec<_> = (0..shard_count)
@@ -201,27 +202,6 @@ fn open_data_dir(settings: &mut Settings, choice: DirChoice) -> anyhow::Result<D
         }
     }
     Ok(dir)
-}
-
-/// An operator who starts a node in Redis' directory may believe that its data was loaded. The warning comes at every start,
-/// because the log of the first one may be gone, as in a container that has restarted.
-fn warn_of_redis_files(settings: &Settings) {
-    let [dump, logs, log] = ["dbfilename", "appenddirname", "appendfilename"]
-        .map(|name| foreign::find(name).expect("a setting of Redis").value(settings));
-    let found: Vec<_> = [dump, logs, log]
-        .into_iter()
-        .filter(|name| !name.is_empty() && settings.dir.join(name).exists())
-        .collect();
-    // An append-only file is at least as recent as the dump beside it, unless Redis no longer writes it.
-    let Some(newest) = [logs, log, dump].into_iter().find(|name| found.contains(name)) else { return };
-    let option = if newest == dump { "--rdb" } else { "--aof" };
-    tracing::warn!(
-        "{} contains {} from Redis. Carousel has not loaded this data and does not update these files. To load it, run \
-         `cluster-admin import {option} {}`. Move the files away to end this warning",
-        settings.dir.display(),
-        found.join(" and "),
-        settings.dir.join(newest).display()
-    );
 }
 
 /// Closes the logs and the data directory.

@@ -56,6 +56,11 @@ pub enum DirChoice {
     SideBySide,
 }
 
+/// Whether a node has started in a directory before.
+pub(crate) fn was_used(dir: &Path) -> bool {
+    dir.join(LAYOUT_FILE).exists()
+}
+
 /// Opens and locks a data directory, and sets `settings.dir` to it.
 pub(crate) fn open(settings: &mut Settings, choice: DirChoice) -> anyhow::Result<DataDir<DiskStorage>> {
     let options = LogOptions::of_process(settings.appendonly);

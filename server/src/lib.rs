@@ -14,6 +14,7 @@ pub mod log_filter;
 mod plan;
 pub mod platform;
 mod pubsub;
+mod redis_files;
 mod relay;
 mod search;
 mod shard_start;

@@ -118,7 +118,7 @@ mod tests {
         {
             assert_eq!(text.parse(), Ok(Rate(bytes)), "{text}");
         }
-        for text in ["", "0", "999", "-1mb", "1.5mb", "mb", "5tb", "99999999999gb"] {
+        for text in ["", "0", "999", "-1mb", "1,5mb", "mb", "5tb", "99999999999gb"] {
             assert!(text.parse::<Rate>().is_err(), "{text}");
         }
     }

@@ -45,6 +45,7 @@ fn main() -> ExitCode {
         }
         Err(error) => return fail(&error),
     };
+    let hidden = carousel_control::restart::hide_password_arguments();
     let Loaded { settings, warnings, asks_for_no_storage } = *loaded;
     let dir_choice =
         if asks_for_no_storage && is_named_redis_server() { DirChoice::SideBySide } else { DirChoice::Fixed };
@@ -62,6 +63,9 @@ fn main() -> ExitCode {
     let set_log_level = start_logging(&settings, output.clone());
     for warning in warnings {
         tracing::warn!("{warning}");
+    }
+    if let Err(error) = hidden {
+        tracing::warn!(%error, "a password among the arguments stays in the process list: put it in a settings file");
     }
     if settings.disable_thp
         && let Err(error) = platform::disable_huge_pages()

@@ -77,13 +77,11 @@ def test_every_setting_of_a_real_server_and_its_rewritten_file_start_a_node(prog
 
 def test_a_chart_starts_a_node_that_says_what_it_ignores(tmp_path):
     common, primary = tmp_path / "common.conf", tmp_path / "primary.conf"
-    common.write_text("min-replicas-to-write 0\nloadmodule /opt/modules/rejson.so\nsearch-timeout 100\n")
-    primary.write_text(f'rename-command FLUSHDB ""\nmin-replicas-to-write 1\ninclude {tmp_path}/conf.d/*.conf\n')
+    common.write_text("replica-priority 100\nloadmodule /opt/modules/rejson.so\nsearch-timeout 100\n")
+    primary.write_text(f'rename-command FLUSHDB ""\nreplica-priority 1\ninclude {tmp_path}/conf.d/*.conf\n')
     node = node_with(
         tmp_path, "--requirepass", "pw", "--primaryauth", "other", "--include", common, "--include", primary
     )
-    (node.directory / "dump.rdb").write_bytes(b"REDIS0011")
-    (node.directory / "appendonlydir").mkdir()
     with running(node) as raw:
         assert raw.call("AUTH", "pw") == OK
         assert setting(raw, "masterauth") == "other"
@@ -92,10 +90,8 @@ def test_a_chart_starts_a_node_that_says_what_it_ignores(tmp_path):
     for said in (
         "loadmodule /opt/modules/rejson.so: has no effect",
         "search-timeout: has no effect",
-        "a lone node accepts writes without a replica",
+        "replica-priority 1: has no effect",
         "conf.d/*.conf: has no effect",
-        "contains dump.rdb and appendonlydir from Redis",
-        f"cluster-admin import --aof {node.directory}/appendonlydir",
     ):
         assert said in log
 
@@ -194,7 +190,7 @@ def test_config_set_warns_about_settings_without_effect(tmp_path):
     with running(node) as raw:
         assert raw.call("CONFIG", "SET", "activedefrag", "no", "maxmemory-clients", "1gb", "hz", 10) == OK
         for change, shown in (
-            (["min-slaves-to-write", 1], "min-replicas-to-write 1"),
+            (["slave-priority", 1], "replica-priority 1"),
             (["oom-score-adj", "yes", "appendonly", "no"], "oom-score-adj yes"),
             (["replica-ignore-maxmemory", "yes"], "replica-ignore-maxmemory yes"),
             (["maxmemory-clients", "lots"], "maxmemory-clients lots"),

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use carousel_admin::control_request::ControlRequest;
 use carousel_cluster::config::{ClusterState, ConfigCommand, ConfigReply, ModeChange};
+use carousel_settings::StopOptions;
 use serde::Serialize;
 
 use crate::error::{RequestError, Result};
 use crate::membership::create::Mode;
 use crate::run::Control;
-use crate::stop::StopOptions;
 
 pub(super) const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
 

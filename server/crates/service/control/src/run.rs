@@ -355,7 +355,7 @@ async fn run_until_stopped(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDi
                     watchdog.check(&view);
                     checkpoints.tick();
                 }
-                () = signals.any() => control.shut_down(),
+                signal = signals.any() => control.shut_down(signal),
                 () = control.stop.notified() => return Ok(()),
             }
         }

@@ -5,27 +5,18 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use carousel_node::{NodeView, ShardSender};
+use carousel_settings::StopOptions;
 use tokio::time::{sleep, timeout};
 
 use crate::error::{RequestError, Result};
 use crate::listen::dismiss::{PATIENCE, POLL, dismiss};
 use crate::report::service_manager::{hold_up_the_stop, tell_status};
 use crate::run::Control;
+use crate::stop_signals::StopSignal;
 use crate::tasks::{join_all, spawn};
 
 /// How long a stop waits for the requests of other nodes, and in a hurry for those of its clients.
 const SHORT_PATIENCE: Duration = Duration::from_secs(1);
-
-/// The options of `SHUTDOWN`.
-#[derive(Default)]
-pub(crate) struct StopOptions {
-    /// Whether to take a checkpoint. By default, a node without a log does if the setting `save` names any.
-    pub(crate) save: Option<bool>,
-    /// Stop even if the checkpoint fails.
-    pub(crate) force: bool,
-    /// Skip the hand-over.
-    pub(crate) now: bool,
-}
 
 impl Control {
     /// Stops the node, unless its checkpoint fails.
@@ -63,10 +54,16 @@ impl Control {
     }
 
     /// As `SHUTDOWN` does, in the background: for signals.
-    pub(crate) fn shut_down(self: &Arc<Self>) {
+    pub(crate) fn shut_down(self: &Arc<Self>, signal: StopSignal) {
+        let settings = self.view.settings();
+        let words = match signal {
+            StopSignal::Terminate => &settings.shutdown_on_sigterm,
+            StopSignal::Interrupt => &settings.shutdown_on_sigint,
+        };
+        let options = StopOptions::parse(words).expect("the setting was checked");
         let this = self.clone();
         spawn(async move {
-            if let Err(error) = this.stop_node(StopOptions::default()).await {
+            if let Err(error) = this.stop_node(options).await {
                 tracing::error!("{error} The node keeps running. Use SHUTDOWN NOSAVE to stop it anyway");
             }
         });

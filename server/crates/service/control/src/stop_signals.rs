@@ -6,6 +6,12 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::tasks::spawn;
 
+#[derive(Clone, Copy)]
+pub(crate) enum StopSignal {
+    Terminate,
+    Interrupt,
+}
+
 /// SIGTERM and SIGINT. What comes while nobody waits is not lost.
 pub(super) struct StopSignals {
     terminate: Signal,
@@ -22,10 +28,10 @@ impl StopSignals {
     }
 
     /// Completes when either has come since it last did.
-    pub(super) async fn any(&mut self) {
+    pub(super) async fn any(&mut self) -> StopSignal {
         tokio::select! {
-            _ = self.terminate.recv() => {}
-            _ = self.interrupt.recv() => {}
+            _ = self.terminate.recv() => StopSignal::Terminate,
+            _ = self.interrupt.recv() => StopSignal::Interrupt,
         }
     }
 }

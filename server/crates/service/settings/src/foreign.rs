@@ -7,7 +7,7 @@
 #[cfg(test)]
 use std::collections::BTreeMap;
 
-use Values::{Integer, Memory, OneOf, Primary, SomeOf, Text, YesNo};
+use Values::{Integer, Memory, OneOf, Primary, Text, YesNo};
 use carousel_protocol::size::parse_memory;
 
 use super::values::{NOT_AN_INTEGER, NOT_MEMORY, parse_integer, within};
@@ -51,8 +51,6 @@ enum Values {
     Memory(u64, u64),
     /// One of some words.
     OneOf(&'static [&'static str]),
-    /// One or more of some words.
-    SomeOf(&'static [&'static str]),
     /// A host and a port, or `no one`.
     Primary,
 }
@@ -77,11 +75,6 @@ impl Values {
                 within(value.into(), min, max).map(|value| value.to_string())
             }
             OneOf(words) => one_of(words, text),
-            SomeOf(words) => {
-                let read: Result<Vec<_>, _> =
-                    text.split_ascii_whitespace().map(|word| one_of(words, word)).collect();
-                read.map(|words| words.join(" "))
-            }
             Primary if text.eq_ignore_ascii_case("no one") => Ok(String::new()),
             Primary => Ok(text.into()),
         }
@@ -141,18 +134,14 @@ const INT: u64 = i32::MAX as u64;
 const LONG: u64 = i64::MAX as u64;
 
 const BY_CLUSTER: &str = "the cluster places replicas itself: use cluster-admin. To copy the data of a Redis, use cluster-admin import --from";
-const BY_QUORUM: &str =
-    "each write waits for the cluster's write quorum, and a lone node accepts writes without a replica";
+const BY_QUORUM: &str = "each write waits for the cluster's write quorum instead, which is one replica by default. A lone node has no replica";
 const LOG_END: &str =
     "an incomplete record at the end of the log is dropped, and other damage stops the start";
-const AT_STOP: &str = "a stop syncs the log, or takes a checkpoint if appendonly is no and save is not empty";
 const ONE_ADDRESS: &str = "use cluster-announce-ip or cluster-announce-hostname";
 const ONE_LOG_FORMAT: &str = "the log has one format";
 const OOM_SCORE: &str = "set OOMScoreAdjust in the systemd unit, or start the node with choom";
 const BY_MAXMEMORY: &str = "the buffers between nodes are sized by maxmemory";
 const NO_RDMA: &str = "RDMA is not supported";
-
-const SHUTDOWN_MODES: Values = SomeOf(&["default", "save", "nosave", "now", "force", "safe", "failover"]);
 
 /// All of them, sorted by name.
 pub const FOREIGN: &[ForeignSetting] = &[
@@ -163,7 +152,8 @@ pub const FOREIGN: &[ForeignSetting] = &[
     not_done("aof-load-corrupt-tail-max-size", "0", Memory(0, LONG), LOG_END),
     not_done("aof-load-truncated", "yes", YesNo, LOG_END),
     row("aof-rewrite-incremental-fsync", "yes", YesNo),
-    not_done("aof-timestamp-enabled", "no", YesNo, "use cluster-admin archive to restore to a point in time"),
+    refused("aof-timestamp-enabled", "no", "use cluster-admin archive to restore to a point in time")
+        .taking(YesNo),
     row("aof-use-rdb-preamble", "yes", YesNo),
     row("aof_rewrite_cpulist", "", Text).fixed(),
     row("appenddirname", "appendonlydir", Text).fixed(),
@@ -219,7 +209,7 @@ pub const FOREIGN: &[ForeignSetting] = &[
     row("hll-sparse-max-bytes", "3000", Memory(0, LONG)),
     row("hz", "10", Integer(0, INT)),
     row("ignore-warnings", "", Text),
-    not_done("import-mode", "no", YesNo, "keys still expire and are evicted"),
+    refused("import-mode", "no", "keys would still expire and be evicted").taking(YesNo),
     row("io-threads", "1", Integer(1, 256)).fixed(),
     row("io-threads-do-reads", "no", YesNo).fixed(),
     row("jemalloc-bg-thread", "yes", YesNo),
@@ -242,7 +232,7 @@ pub const FOREIGN: &[ForeignSetting] = &[
     row("max-new-connections-per-cycle", "10", Integer(1, INT)),
     row("max-new-tls-connections-per-cycle", "1", Integer(1, INT)),
     not_done("min-replicas-max-lag", "10", Integer(0, INT), BY_QUORUM),
-    not_done("min-replicas-to-write", "0", Integer(0, INT), BY_QUORUM),
+    refused("min-replicas-to-write", "0", BY_QUORUM).taking(Integer(0, INT)),
     row("mptcp", "no", YesNo).fixed(),
     row("no-appendfsync-on-rewrite", "no", YesNo),
     not_done("oom-score-adj", "no", OneOf(&["no", "yes", "relative", "absolute"]), OOM_SCORE),
@@ -294,8 +284,6 @@ pub const FOREIGN: &[ForeignSetting] = &[
     row("sanitize-dump-payload", "no", OneOf(&["no", "yes", "clients"])),
     row("server_cpulist", "", Text).fixed(),
     row("set-proc-title", "yes", YesNo).fixed(),
-    not_done("shutdown-on-sigint", "default", SHUTDOWN_MODES, AT_STOP),
-    not_done("shutdown-on-sigterm", "default", SHUTDOWN_MODES, AT_STOP),
     row("shutdown-timeout", "10", Integer(0, INT)),
     row("slot-migration-max-failover-repl-bytes", "0", Text),
     row("slowlog-entry-max-argc", "32", Integer(0, LONG)),
@@ -467,7 +455,7 @@ mod tests {
             ("repl-backlog-size", "2mb", Ok("2097152")),
             ("repl-backlog-size", "lots", Err("argument must be a memory value")),
             ("sanitize-dump-payload", "x", Err("argument(s) must be one of the following: no, yes, clients")),
-            ("shutdown-on-sigterm", "NOW force", Ok("now force")),
+            ("min-slaves-to-write", "1", Err(BY_QUORUM)),
         ] {
             assert_eq!(
                 find(name).unwrap().read(text),

@@ -27,6 +27,7 @@ pub mod scope;
 mod sentinel;
 mod shard_ports;
 mod spec;
+mod stop;
 pub mod table;
 mod tls;
 mod users;
@@ -52,12 +53,13 @@ pub use host::HostPort;
 pub use inputs::Inputs;
 pub use load::{Invocation, Loaded, SettingsError, help, invoke, invoke_with, version};
 pub use output_limits::{OutputLimit, OutputLimits};
-pub use password::password_bytes;
+pub use password::{hide_passwords, password_bytes};
 pub use percentiles::Percentiles;
 pub use renames::{Renames, Resolved};
 pub use rewrite::{RewriteError, rewrite_file};
 pub(crate) use shard_ports::ShardPortSettings;
 pub use spec::{Kind, SettingSpec};
+pub use stop::StopOptions;
 pub use table::TABLE;
 pub use words::{quote_word, split_words};
 
@@ -118,6 +120,10 @@ with_blank! {
         pub server_scope: ServerScope = ServerScope::Node,
         /// When checkpoints are taken for their own sake, as written; see [`Self::save_points`].
         pub save: Vec<String>,
+        /// How `SIGTERM` stops the node: see [`StopOptions::parse`].
+        pub shutdown_on_sigterm: Vec<String> = vec!["default".into()],
+        /// The same for `SIGINT`.
+        pub shutdown_on_sigint: Vec<String> = vec!["default".into()],
         /// Refuse writes while the last of those has failed, where there is nothing else that a restart finds.
         pub stop_writes_on_save_error: bool,
         /// Growth of the log, of 100 of the last checkpoint, that asks for another; 0 for never.

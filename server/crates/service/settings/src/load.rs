@@ -534,11 +534,10 @@ mod tests {
 
     #[test]
     fn the_last_value_of_a_setting_of_redis_decides_about_its_warning() {
-        let warnings = |first, last| {
-            run(&["--min-replicas-to-write", first, "--min-slaves-to-write", last]).unwrap().warnings
-        };
-        assert!(warnings("0", "1")[0].starts_with("min-replicas-to-write 1: has no effect"));
-        assert_eq!(warnings("1", "0"), [""; 0]);
+        let warnings =
+            |first, last| run(&["--replica-priority", first, "--slave-priority", last]).unwrap().warnings;
+        assert!(warnings("100", "1")[0].starts_with("replica-priority 1: has no effect"));
+        assert_eq!(warnings("1", "100"), [""; 0]);
     }
 
     #[test]

@@ -8,7 +8,8 @@ fn markdown() -> String {
         "# Settings\n\n\
          ```\ncarousel-server [FILE] [--setting value]...\n```\n\n\
          The file uses redis.conf syntax, and arguments override it. `--include FILE` reads another file at that position.\n\
-         An unknown setting or an invalid value stops the start with an error.\n\n\
+         An unknown setting or an invalid value stops the start with an error.\n\
+         A size may have a unit, and then a fraction, as in `1.5gb`. `k`, `m` and `g` are powers of 1000. `kb`, `mb`, `gb`, `KiB`, `MiB` and `GiB` are powers of 1024.\n\n\
          `CONFIG GET` shows the settings. `CONFIG SET` changes those marked *live*, and `CONFIG REWRITE` saves them to the file.\n\
          Most [other settings of Redis](#settings-of-redis-that-carousel-does-not-have) are accepted with a warning.\n\
          The file may also have [`user` lines](../operate/security.md) and [`rename-command` lines](../operate/security.md#renaming-and-disabling-commands).\n\

@@ -13,6 +13,29 @@ pub(super) fn is_in(directive: &[u8]) -> bool {
     is_secret(directive) || directive.eq_ignore_ascii_case(b"user")
 }
 
+/// Overwrites the passwords in a command line whose arguments end with a zero byte. Returns whether there were any.
+pub fn hide_passwords(command_line: &mut [u8]) -> bool {
+    let mut has_hidden = false;
+    let mut is_in_password = false;
+    // What follows a mere name is its value, however it begins.
+    let mut awaits_value = false;
+    for argument in command_line.split_mut(|byte| *byte == 0) {
+        let is_value = std::mem::take(&mut awaits_value);
+        let mut start = 0;
+        if let Some(option) = argument.strip_prefix(b"--").filter(|_| !is_value) {
+            let name = option.split(u8::is_ascii_whitespace).next().unwrap_or_default();
+            is_in_password = is_in(name);
+            awaits_value = is_in_password && name.len() == option.len();
+            start = argument.len().min("--".len() + name.len() + " ".len());
+        }
+        if is_in_password && start < argument.len() {
+            argument[start..].fill(b'*');
+            has_hidden = true;
+        }
+    }
+    has_hidden
+}
+
 /// The byte that a character stands for.
 pub(super) fn byte_of(c: char) -> Option<u8> {
     u32::from(c).checked_sub(BASE).map(|byte| byte as u8).filter(|byte| !byte.is_ascii())
@@ -51,6 +74,21 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn a_command_line_keeps_everything_but_its_passwords() {
+        for (given, shown) in [
+            ("server|a.conf|--port|7000|", "server|a.conf|--port|7000|"),
+            ("server|--requirepass|abc|--port|7000|", "server|--requirepass|***|--port|7000|"),
+            ("server|--REQUIREPASS|--abc|--pin|no|", "server|--REQUIREPASS|*****|--pin|no|"),
+            ("server|--masterauth abc|--pin|no|", "server|--masterauth ***|--pin|no|"),
+            ("server|--user|shop|on|>abc|--pin|no|", "server|--user|****|**|****|--pin|no|"),
+        ] {
+            let mut line = given.replace('|', "\0").into_bytes();
+            assert_eq!(hide_passwords(&mut line), given != shown);
+            assert_eq!(String::from_utf8(line).unwrap().replace('\0', "|"), shown);
+        }
+    }
 
     proptest! {
         #[test]

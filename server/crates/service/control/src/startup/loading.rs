@@ -91,7 +91,7 @@ pub(super) async fn told_to_stop(
 ) {
     loop {
         tokio::select! {
-            () = signals.any() => return,
+            _ = signals.any() => return,
             message = mailbox.recv() => match message {
                 // (No reply ends the connection, as with Redis.)
                 Some(ToControl::Request { request: ControlRequest::Shutdown { .. }, .. }) => return,

@@ -4,21 +4,25 @@
 //! apply a settings file that has been edited for a later start. The files as they were read and the live settings travel in an
 //! anonymous file, as standard input.
 
+use std::ffi::OsString;
 use std::fs::File;
 use std::io::{self, Write as _};
 use std::os::unix::process::CommandExt;
 use std::process::Command;
-use std::sync::OnceLock;
+use std::sync::{LazyLock, OnceLock};
 
 use anyhow::{Context, anyhow};
 use carousel_peer::secret::Secret;
 use carousel_settings::scope::{REQUIREPASS, SERVER_SCOPE};
-use carousel_settings::{Inputs, Invocation, ServerScope, Settings, invoke_with};
+use carousel_settings::{Inputs, Invocation, ServerScope, Settings, hide_passwords, invoke_with};
 
 use crate::platform;
 
 /// Set if standard input has the live settings, as one line of JSON.
 const HAS_SETTINGS: &str = "CAROUSEL_RESTARTED";
+
+/// The arguments as they were given, before [`hide_password_arguments`].
+static ARGUMENTS: LazyLock<Vec<OsString>> = LazyLock::new(|| std::env::args_os().collect());
 
 /// What this process has started from.
 static START: OnceLock<Handover> = OnceLock::new();
@@ -44,7 +48,7 @@ impl Handover {
     }
 
     fn invoke(&mut self) -> anyhow::Result<Invocation> {
-        let mut invocation = invoke_with(std::env::args_os().skip(1), &mut self.inputs)?;
+        let mut invocation = invoke_with(ARGUMENTS.iter().skip(1), &mut self.inputs)?;
         if let Invocation::Run(loaded) = &mut invocation {
             let unchanged = loaded.settings.live_values();
             for (name, value) in self.live_values.iter().filter(|setting| !unchanged.contains(setting)) {
@@ -69,6 +73,19 @@ pub fn read_settings() -> anyhow::Result<Invocation> {
     let invocation = start.invoke()?;
     START.get_or_init(|| start);
     Ok(invocation)
+}
+
+/// Overwrites the passwords among the arguments, which every account of the machine can read in the process list.
+///
+/// # Errors
+/// The system does not allow it.
+pub fn hide_password_arguments() -> io::Result<()> {
+    let mut command_line = Vec::new();
+    for argument in ARGUMENTS.iter() {
+        command_line.extend(argument.as_encoded_bytes());
+        command_line.push(0);
+    }
+    if hide_passwords(&mut command_line) { platform::replace_command_line(&command_line) } else { Ok(()) }
 }
 
 /// A restart whose settings are known to load.
@@ -97,7 +114,7 @@ impl Restart {
     /// If the restart fails, the process exits and leaves it to the supervisor.
     pub(crate) fn execute(self) -> ! {
         let execute = |program| -> io::Result<()> {
-            let mut args = std::env::args_os();
+            let mut args = ARGUMENTS.iter().cloned();
             let name = args.next().unwrap_or_default();
             Err(Command::new(program)
                 .arg0(name)

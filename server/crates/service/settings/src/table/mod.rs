@@ -9,6 +9,7 @@ use carousel_shard::limits::{BULK_BYTES_MAX, SHARDS_MAX};
 use super::announce::check_zone;
 use super::host::{check_host_name, parse_addresses};
 use super::spec::{Kind, SettingSpec, fixed, live};
+use super::stop::check_stop_options;
 use super::values::no_space;
 use super::{
     AppendFsync, BULK_BYTES_MIN, CrossSlot, DebugCommand, EndpointType, EvictionPolicy, LogLevel, Pinning,
@@ -87,6 +88,12 @@ pub const TABLE: &[SettingSpec] = &[
          `appendonly no`, the default is `3600 1 300 100 60 10000`, and a clean stop takes a checkpoint \
          too. Several `save` lines add up, and an empty value clears them.",
     ),
+    live("shutdown-on-sigterm", "default", words!(shutdown_on_sigterm, check_stop_options)).doc(
+        "The options of `SHUTDOWN` with which `SIGTERM` stops the node: `save` or `nosave`, `now` and `force`. \
+         `default` and `failover` change nothing.",
+    ),
+    live("shutdown-on-sigint", "default", words!(shutdown_on_sigint, check_stop_options))
+        .doc("The same for `SIGINT`."),
     live("stop-writes-on-bgsave-error", "yes", yes_no!(stop_writes_on_save_error)).doc(
         "Refuse writes after a failed checkpoint, until a retry succeeds. This applies only with \
          `appendonly no` and a `save` schedule.",

@@ -16,6 +16,7 @@ mod meter;
 mod mode;
 mod moving;
 pub(crate) mod outbox;
+mod own_messages;
 pub(crate) mod replica_port;
 mod replicas;
 pub(crate) mod request;

@@ -11,9 +11,8 @@ use carousel_protocol::resp::{ReplyWriter, Version};
 use carousel_shard::command::OwnedCommand;
 use futures::channel::oneshot;
 
-use super::ordered::Queue;
 use crate::execute::context::{Context, Keyspace};
-use crate::worker::{Publication, ShardHandle, ToRouter, Waits};
+use crate::worker::{Publication, Queue, ShardHandle, ToRouter, Waits};
 
 /// Beyond so many bytes, messages are sent at once.
 const COLLECTED_BYTES_MAX: usize = 32 << 20;

@@ -4,11 +4,9 @@
 //! |---|---|
 //! | `transport` | sends a request's messages to all nodes, in batches |
 //! | `collected`, `ordered` | put those of transactions and scripts into the order of their commits |
-//! | `holds` | keeps a client behind its own |
 //! | `subscriptions` | tells the other nodes of this one's subscribers |
 
 pub(crate) mod collected;
-mod holds;
 pub(crate) mod ordered;
 mod subscriptions;
 pub(crate) mod transport;

@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use carousel_node::clients::pubsub::{MapVersion, PublicationId, Sending};
-use carousel_protocol::{ShardId, SlotId};
 use carousel_relay::Requests;
 use carousel_runtime::current;
 use carousel_shard::merge::elements;
@@ -17,25 +16,7 @@ use futures::channel::{mpsc, oneshot};
 use super::transport::{PUBLISHER_PAUSE, Publisher};
 use crate::plan::is_publish;
 use crate::relay::Router;
-use crate::worker::{Publication, ShardHandle, Since};
-
-/// Messages that keep their order.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Queue {
-    /// Those of relayed requests on this slot, which is usually the home of an unsharded database.
-    Slot(SlotId),
-    /// Those of all clients that do not relay. On a lone node, their transactions may have any slots in common.
-    Unrelayed,
-}
-
-impl Queue {
-    pub(super) fn thread(self, handle: &ShardHandle) -> ShardId {
-        match self {
-            Self::Slot(slot) => handle.owner(slot),
-            Self::Unrelayed => ShardId(0),
-        }
-    }
-}
+use crate::worker::{Publication, Queue, Since};
 
 /// The queues of one thread. Each entry holds up a reply, so the bounds of the connections also bound a queue.
 pub(crate) type Publications = RefCell<BTreeMap<Queue, mpsc::UnboundedSender<(Publication, Since)>>>;

@@ -3,8 +3,10 @@
 use carousel_node::ToShard;
 use carousel_node::{ModeReply, ModeWork};
 use carousel_peer::hello::ShardLinkHello;
+use carousel_protocol::{ShardId, SlotId};
 use futures::channel::oneshot;
 
+use super::ShardHandle;
 use super::tasks::Work;
 
 /// A message from another thread.
@@ -18,9 +20,9 @@ pub enum Message {
     /// A remote primary has opened a link to the shard.
     Link(carousel_lane::Link),
     /// For the reader of this shard's lane: the shard has deferred frames.
-    Deferred(carousel_protocol::ShardId),
+    Deferred(ShardId),
     /// The journal has made writes to this shard's log durable.
-    Journaled(carousel_protocol::ShardId),
+    Journaled(ShardId),
     /// It may be this thread's turn to run scripts.
     ScriptTurn,
     /// A connection from another thread.
@@ -50,9 +52,27 @@ pub(crate) enum ToRouter {
     Publish(Publication),
 }
 
+/// Published messages that keep their order.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Queue {
+    /// Those of relayed requests on this slot, which is usually the home of an unsharded database.
+    Slot(SlotId),
+    /// Those of all clients that do not relay. On a lone node, their transactions may have any slots in common.
+    Unrelayed,
+}
+
+impl Queue {
+    pub(crate) fn thread(self, handle: &ShardHandle) -> ShardId {
+        match self {
+            Self::Slot(slot) => handle.owner(slot),
+            Self::Unrelayed => ShardId(0),
+        }
+    }
+}
+
 /// The messages of one request, on their way to their queue.
 pub(crate) struct Publication {
-    pub(crate) queue: crate::pubsub::ordered::Queue,
+    pub(crate) queue: Queue,
     pub(crate) id: Option<carousel_node::clients::pubsub::PublicationId>,
     pub(crate) commands: Vec<carousel_shard::command::OwnedCommand>,
     /// What they wait for. That is known once their transaction has ended.

@@ -72,7 +72,7 @@ use self::iteration_end::IterationEnd;
 pub(crate) use self::lanes::acceptor;
 pub(crate) use self::mailbox::run;
 pub use self::message::Message;
-pub(crate) use self::message::{Publication, ToRouter};
+pub(crate) use self::message::{Publication, Queue, ToRouter};
 pub(crate) use self::script_lock::ScriptLock;
 use self::settings::CachedSettings;
 pub use self::states::Cores;

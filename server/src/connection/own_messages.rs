@@ -3,11 +3,11 @@
 use carousel_protocol::command_table::{CommandSpec, Group};
 use futures::FutureExt as _;
 
-use super::collected::{Finished, Underway};
-use crate::connection::outbox::Outbox;
-use crate::connection::request::Begun;
-use crate::connection::serve::Connection;
+use super::outbox::Outbox;
+use super::request::Begun;
+use super::serve::Connection;
 use crate::execute::{Executed, Transacted};
+use crate::pubsub::collected::{Finished, Underway};
 use crate::worker::Waits;
 
 impl Connection {

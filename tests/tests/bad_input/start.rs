@@ -149,11 +149,10 @@ async fn a_data_directory_must_be_one() {
 }
 
 #[tokio::test]
-async fn files_of_redis_are_not_read_and_that_is_said_at_every_start() {
-    let mut server = Server::new(&[]);
-    fs::create_dir(server.data_dir()).unwrap();
+async fn files_of_redis_that_appear_after_the_first_start_are_named_at_every_start() {
+    let mut server = Server::start_new(&[]).await;
     fs::write(server.data_dir().join("dump.rdb"), "REDIS0011").unwrap();
-    server.start().await;
+    server.restart().await;
     server.call("SET a 1").await;
     server.restart().await;
     assert_eq!(server.call("GET a").await.as_str(), Some("1"));

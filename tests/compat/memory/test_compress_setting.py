@@ -121,6 +121,7 @@ def test_a_cluster_that_has_stored_no_value_takes_the_flag_of_a_node():
         assert not any(map(is_on, nodes))
 
 
+@pytest.mark.long
 def test_data_that_fits_only_compressed_survives_kills_a_new_node_sharding_and_a_restore(tmp_path):
     options = {"shards": 3, "admin": True, "lease_ms": harness.SHORT_LEASE_MS, "settings": ["--maxmemory", MAXMEMORY]}
     with harness.Cluster(**options) as cluster:

@@ -169,6 +169,7 @@ def test_no_single_command_expands_the_data_of_a_node(tmp_path):
     assert "would take" in ask(node.port, "CONFIG", "SET", "list-compress-depth", 128).text
 
 
+@pytest.mark.long
 def test_bullmq_drains_a_backlog_of_twice_maxmemory_through_a_failover():
     maxmemory, lines = 24 * MIB, 120
     jobs = 8000

@@ -2,6 +2,8 @@
 
 import json
 
+import pytest
+
 import harness
 import load
 from ports import ask, info
@@ -70,6 +72,7 @@ def test_several_nodes_join_in_one_plan_and_single_changes_keep_one_set_per_node
     assert doctor(cluster)["replica_sets"]["stop_writes"] == {"size": 2, "critical": 16, "possible": 28}
 
 
+@pytest.mark.long
 def test_nearly_full_nodes_are_regrouped_in_steps_and_lose_no_key(tmp_path, stop_servers):
     cluster = harness.Cluster(tmp_path, shards=3).create(8)
     scatter(cluster)

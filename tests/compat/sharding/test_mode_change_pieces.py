@@ -197,6 +197,7 @@ def test_a_cursor_of_a_lone_node_misses_no_key_of_a_mixed_database(tmp_path):
     assert set(found) >= names
 
 
+@pytest.mark.long
 def test_no_node_joins_a_new_standalone_cluster_whose_change_has_not_ended(tmp_path, monkeypatch):
     # A release build ignores this, and waits for 60 s.
     monkeypatch.setenv("CAROUSEL_PLANTED_STALL_SECONDS", "3")

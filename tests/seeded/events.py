@@ -144,7 +144,9 @@ async def power_loss(scene: Scene) -> None:
             tell(f"second power loss: {nodes}")
             await cut_power(scene, nodes)
     if len(nodes) > 1 and scene.dice.random() < 0.4:
-        late = nodes.pop()
+        # The clients of a former lone node know no other, and their sessions would expire without it.
+        late = next(node for node in reversed(nodes) if scene.deployment.hosts != [node.ip])
+        nodes.remove(late)
         tell(f"{late} returns late")
         await restart(scene, nodes)
         await asyncio.sleep(BLACKOUT_RECOVERY_S)

@@ -7,7 +7,7 @@ use carousel_cluster::planted::{Bug, is_planted};
 use carousel_node::clients::pubsub::{Forward, Message, PublicationId};
 use carousel_protocol::SlotId;
 use carousel_protocol::command_table::CommandId;
-use carousel_protocol::resp::{ReplyWriter, Version};
+use carousel_protocol::resp::ReplyWriter;
 use carousel_shard::command::OwnedCommand;
 use futures::channel::oneshot;
 
@@ -104,9 +104,9 @@ impl Context {
     }
 
     /// Executes a `PUBLISH` or `SPUBLISH` of a client that does not relay.
-    pub(crate) fn publish_unrelayed(&mut self, command: OwnedCommand, version: Version, out: &mut Vec<u8>) {
+    pub(crate) fn publish_unrelayed(&mut self, command: OwnedCommand, out: &mut Vec<u8>) {
         let receivers = self.handle.node.pubsub.receivers(message_of(&command));
-        ReplyWriter::new(out, version).integer(receivers as i64);
+        ReplyWriter::new(out, self.caller.version).integer(receivers as i64);
         self.has_effects = true;
         self.messages.add(command);
         if self.messages.bytes >= COLLECTED_BYTES_MAX {

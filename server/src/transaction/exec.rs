@@ -391,7 +391,7 @@ pub(super) async fn run_steps(
             }
             _ if session.is_none() && is_publish(spec) => context.publish(command.clone(), false, out),
             _ if is_publish(spec) && handle.takes_message(&command) => {
-                context.publish_unrelayed(command.clone(), context.caller.version, out)
+                context.publish_unrelayed(command.clone(), out)
             }
             _ if is_query(spec) => out.extend(Box::pin(context.query(command.clone(), false)).await),
             _ if let Keyspace::Copied(copies) = &mut context.keyspace => {

@@ -55,9 +55,9 @@ pub(crate) enum ToRouter {
 /// Published messages that keep their order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Queue {
-    /// Those of relayed requests on this slot, which is usually the home of an unsharded database.
+    /// The messages of relayed requests on this slot, which is usually the home of an unsharded database.
     Slot(SlotId),
-    /// Those of all clients that do not relay. On a lone node, their transactions may have any slots in common.
+    /// The messages of all clients that do not relay. On a lone node, their transactions may have any slots in common.
     Unrelayed,
 }
 

@@ -271,7 +271,7 @@ impl Host<'_> {
             return Ok(());
         }
         if is_publish(command.spec) && self.handle.takes_message(&command) {
-            self.context.publish_unrelayed(command, self.context.caller.version, out);
+            self.context.publish_unrelayed(command, out);
             return Ok(());
         }
         let Context { handle, caller, .. } = &mut *self.context;

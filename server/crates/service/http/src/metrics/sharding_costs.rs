@@ -1,6 +1,6 @@
 //! The metrics of what requests cost because their keys are spread.
 //!
-//! They name no prefix: that is a part of a key's name, and metrics go to people and systems that may not read keys.
+//! No label has a prefix. A prefix is a part of a key's name, and metrics go to people and systems that may not read keys.
 
 use carousel_node::NodeView;
 use carousel_node::metrics::Cost;

@@ -49,6 +49,8 @@ def test_a_costly_prefix_is_counted_and_named_and_the_command_brings_it_back(tmp
     assert 50_000 < counted["cross_slot_copied_bytes"] < 51_000
     listed = {cost["prefix"]: cost for cost in report(node, "database", "list")["costs"]}
     assert (listed["cache:"]["requests"], listed["job:"]["partial_runs"]) == (3, 1)
+    assert (listed["cache:"]["copied_bytes"], listed["queue:"]["partial_runs"]) == (0, 1)
+    assert 50_000 < listed["tags:"]["copied_bytes"] < 51_000
     assert re.search(r"tags: +3 +0 +4\d\.\d KiB +0 +0", admin(node, "database", "list"))
 
     (note,) = costly(node)

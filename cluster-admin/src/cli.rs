@@ -275,6 +275,14 @@ Exits with 3 if it finds a problem.")]
     /// Show or change the settings of all nodes
     Config(ConfigArgs),
 
+    /// Replace the secret with which the nodes keep strangers out of their peer ports
+    #[command(after_help = "\
+Examples:
+  cluster-admin --node 10.0.0.1:6379 rotate-secret
+
+The cluster keeps serving. Established connections stay open, so restart the nodes in turn if the old secret has leaked.")]
+    RotateSecret,
+
     /// Show whether the cluster is standalone or sharded, or switch it with its keys in place
     Mode(crate::manage::mode::ModeArgs),
 

@@ -134,6 +134,7 @@ async fn run(cli: Cli) -> anyhow::Result<Verdict> {
         Command::Check(args) => manage::check::run(&target, &args).await,
         Command::Doctor(args) => manage::doctor::run(&target, &args).await,
         Command::Config(args) => manage::config::run(&target, args).await,
+        Command::RotateSecret => manage::secret::rotate(&target).await,
         Command::Mode(args) => manage::mode::run(&target, &args).await,
         Command::Database(args) => manage::database::run(&target, &args).await,
         Command::Import(args) => Box::pin(data::import::run(&target, &args)).await,

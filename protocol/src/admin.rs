@@ -379,35 +379,17 @@ pub struct DatabaseStatus {
     pub bytes: u64,
 }
 
-/// The settings that the config group stores for all nodes.
+/// The settings that outlive a restart without a file.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 #[non_exhaustive]
 pub struct ClusterSettings {
-    /// The values by name.
+    /// The values that the cluster, or a lone node, has stored, by name. The password is left out.
     pub stored: BTreeMap<String, String>,
-}
-
-/// Whether a setting applies to the whole cluster, so that the config group can store it. Such a setting is about how keys or
-/// failures are treated, not about one node's resources.
-pub fn is_cluster_wide_setting(name: &[u8]) -> bool {
-    const PREFIXES: [&str; 7] =
-        ["hash-max-", "set-max-", "zset-max-", "list-max-", "stream-node-", "hll-", "lfu-"];
-    const NAMES: [&str; 12] = [
-        "local-reads",
-        "compress-values",
-        "list-compress-depth",
-        "notify-keyspace-events",
-        "maxmemory-policy",
-        "keep-idle-time",
-        "proto-max-bulk-len",
-        "busy-timeout",
-        "sentinel-names",
-        "replica-repair-delay",
-        "cluster-require-full-coverage",
-        "search-default-dialect",
-    ];
-    let name = String::from_utf8_lossy(name).to_ascii_lowercase();
-    NAMES.contains(&&name[..]) || PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+    /// The names of all settings that can be stored, with their aliases.
+    pub storable: Vec<String>,
+    /// Where this node's values come from, by name. The other settings have their defaults.
+    pub sources: BTreeMap<String, String>,
 }
 
 /// Part of [`StatusReport`].

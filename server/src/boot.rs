@@ -21,6 +21,7 @@ use carousel_peer::secret::Secret;
 use carousel_protocol::{NodeId, ShardId};
 use carousel_runtime::default_shards;
 use carousel_runtime::mailbox::{Mailbox, Sender, mailbox};
+use carousel_settings::lasting::Lines;
 use carousel_settings::{LogLevel, Settings, SettingsError, version};
 use carousel_shard::{Shard, ShardOptions};
 use carousel_tls::AuthClients;
@@ -37,21 +38,15 @@ use crate::worker::{Cores, Message, ShardContext};
 use carousel_cluster::config::host_port;
 use carousel_runtime::random::random_bytes;
 
-/// Runs a node until it is told to stop. `set_log_level` is called when the setting `loglevel` changes.
+/// Runs a node until it is told to stop, in a data directory that `dir_choice` allows. `set_log_level` is called when the setting
+/// `loglevel` changes.
 ///
 /// # Errors
 /// One line for the operator: what is in the way and what to do.
-pub fn run(settings: Settings, set_log_level: Box<dyn Fn(LogLevel)>) -> anyhow::Result<()> {
-    run_in(DirChoice::Fixed, settings, set_log_level)
-}
-
-/// As [`run`], in a data directory that `dir_choice` allows.
-///
-/// # Errors
-/// As for [`run`].
-pub fn run_in(
+pub fn run(
     dir_choice: DirChoice,
     mut settings: Settings,
+    lines: Lines,
     set_log_level: Box<dyn Fn(LogLevel)>,
 ) -> anyhow::Result<()> {
     let secret = Secret::from_settings(&settings.cluster_secret_file, &settings.cluster_second_secret_file)
@@ -113,6 +108,8 @@ pub fn run_in(
     };
     let view = Arc::new(NodeView::new(settings.clone(), MapView::lone(me), shard_count, process_identity));
     view.has_members_directory.store(dir.was_members(), std::sync::atomic::Ordering::Relaxed);
+    // Test fixtures share a directory, and must not get each other's settings.
+    view.resume_settings(lines, dir_choice == DirChoice::Fixed)?;
     view.tls.publish(tls);
     view.loading.begin(view.process.started.unix_ms);
     if !admin_listeners.is_empty() {
@@ -147,8 +144,10 @@ pub fn run_in(
     let from_control = |(id, mailbox)| crate::worker::control_sender(ShardId(id), mailbox, cores.clone());
     let senders: Vec<_> = (0..).zip(senders).map(from_control).collect();
     let ready = {
-        let (settings, reason) = (settings.clone(), selected.reason.clone());
+        let view = view.clone();
+        let reason = selected.reason.clone();
         move || {
+            let settings = view.settings();
             tracing::info!("{}", banner(&settings, shard_count, &reason, me, &admin()));
             tell_ready(&format!("ready at {} with {shard_count} shard(s), {reason}", way_in(&settings)));
             for (name, port, ..) in settings.ports_of_shards().filter(|found| found.3 == ShardId(0)) {
@@ -270,7 +269,7 @@ fn banner(settings: &Settings, shards: u16, runtime: &str, me: NodeId, admin: &s
         "no log; a restart loads the last checkpoint".into()
     };
     // A password is not shown: without a command there is a prompt to type it at.
-    let command = if settings.password().is_some() { "" } else { " SET greeting hello" };
+    let command = if settings.has_password() { "" } else { " SET greeting hello" };
     let host = settings.announced_host().unwrap_or_else(|| "127.0.0.1".into());
     let node = match settings.client_port() {
         0 => settings.unixsocket.clone(),
@@ -319,7 +318,7 @@ mod tests {
             let line = banner(&settings, 2, "epoll", NodeId([1; 20]), "bin/cluster-admin");
             let command = format!("Try: bin/cluster-admin --node {host}:6379 cli");
             assert!(line.ends_with(&format!("{command} SET greeting hello")), "{line}");
-            settings.requirepass = "secret".into();
+            settings.set_live("requirepass", "secret").unwrap();
             let line = banner(&settings, 2, "epoll", NodeId([1; 20]), "bin/cluster-admin");
             assert!(line.ends_with(&command) && !line.contains("secret"), "{line}");
         }

@@ -46,7 +46,7 @@ fn main() -> ExitCode {
         Err(error) => return fail(&error),
     };
     let hidden = carousel_control::restart::hide_password_arguments();
-    let Loaded { settings, warnings, asks_for_no_storage } = *loaded;
+    let Loaded { settings, lines, warnings, asks_for_no_storage } = *loaded;
     let dir_choice =
         if asks_for_no_storage && is_named_redis_server() { DirChoice::SideBySide } else { DirChoice::Fixed };
     // Relative paths lead there. Whether it can be used is found out, and said, below.
@@ -77,7 +77,7 @@ fn main() -> ExitCode {
     if let Err(error) = report_read_faults(has_log_file.then(|| Path::new(&settings.logfile))) {
         tracing::warn!(%error, "cannot handle SIGBUS, so a read error on the disk would end the process without a message");
     }
-    let ran = boot::run_in(dir_choice, settings, set_log_level);
+    let ran = boot::run(dir_choice, settings, lines, set_log_level);
     if let Some(error) = ran.as_ref().err().filter(|_| has_log_file) {
         tracing::error!("{error:#}");
     }

@@ -1,11 +1,14 @@
 //! `changes`: prints the change feed as JSON lines. See `docs/develop/changes.md`.
 
 use std::ffi::OsString;
+use std::fs::File;
 use std::io::{ErrorKind, IsTerminal as _, Write as _};
+use std::os::fd::AsFd as _;
+use std::os::unix::fs::FileTypeExt as _;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, bail};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use carousel_client::changes::FeedError;
@@ -26,10 +29,11 @@ const CURSOR_INTERVAL: Duration = Duration::from_secs(1);
 #[command(after_help = "\
 Examples:
   cluster-admin changes --match 'order:*'
-  cluster-admin changes --match 'order:*' --cursor-file orders.cursor | ./consumer
+  cluster-admin changes --match 'order:*' --cursor-file orders.cursor >> orders.jsonl
 
 Each line is a change, a gap or a cursor. A change arrives at least once, and in order for its key. A gap names slots
-whose changes are missing. A cursor continues after the lines before it; it is not printed on a terminal.")]
+whose changes are missing. A cursor continues after the lines before it; it is not printed on a terminal.
+A consumer behind a pipe stores each cursor that it has reached, and restarts the command with --cursor.")]
 pub struct ChangesArgs {
     /// Only keys that match this pattern, as in KEYS
     #[arg(long = "match", visible_alias = "pattern", value_name = "PATTERN", default_value = "*")]
@@ -43,7 +47,7 @@ pub struct ChangesArgs {
     #[arg(long, value_name = "CURSOR", conflicts_with = "cursor_file")]
     cursor: Option<String>,
 
-    /// Continue after the cursor in this file if it exists, and keep the file up to date instead of printing cursors
+    /// Continue after the cursor in this file if it exists, and keep the file up to date instead of printing cursors. Not with a pipe
     #[arg(long, value_name = "FILE")]
     cursor_file: Option<PathBuf>,
 }
@@ -84,8 +88,11 @@ impl<'a> Text<'a> {
 /// Prints until SIGINT or SIGTERM, or until the reader has gone.
 ///
 /// # Errors
-/// The cursor is bad or of another cluster, or the cluster refuses the user.
+/// The cursor is bad or of another cluster, its file is used with a pipe, or the cluster refuses the user.
 pub async fn run(target: &Target, args: &ChangesArgs) -> Result<Verdict> {
+    if args.cursor_file.is_some() {
+        refuse_pipe()?;
+    }
     let cursor = args.read_cursor()?;
     let mut feed = target
         .cluster_client(0)
@@ -128,6 +135,28 @@ pub async fn run(target: &Target, args: &ChangesArgs) -> Result<Verdict> {
     Ok(Verdict::Good)
 }
 
+fn standard_output() -> std::io::Result<File> {
+    std::io::stdout().as_fd().try_clone_to_owned().map(File::from)
+}
+
+/// Lines in a pipe are lost when their reader stops, and nothing tells which of them it has handled.
+fn refuse_pipe() -> Result<()> {
+    let kind = standard_output()?.metadata()?.file_type();
+    if kind.is_fifo() || kind.is_socket() {
+        bail!(
+            "--cursor-file cannot be used with a pipe or socket, whose reader may stop before it has handled its lines. Append to \
+             a file with >>, or let the reader store the printed cursors and pass the last one to --cursor"
+        );
+    }
+    Ok(())
+}
+
+/// Makes the printed lines durable, so that no stored cursor is ahead of them after a power loss.
+fn sync_output() -> std::io::Result<()> {
+    let output = standard_output()?;
+    if output.metadata()?.is_file() { output.sync_data() } else { Ok(()) }
+}
+
 fn explain(error: FeedError) -> anyhow::Error {
     match error {
         FeedError::OtherSource(_) => anyhow::anyhow!(
@@ -166,6 +195,7 @@ impl ChangesArgs {
                     .into_iter(),
             );
         };
+        sync_output().context("cannot write the changes to the disk")?;
         let file = Partial::create(path)?;
         file.file().write_all(format!("{cursor}\n").as_bytes()).with_context(|| file.cannot_write())?;
         file.publish().map(|()| true)

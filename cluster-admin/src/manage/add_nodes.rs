@@ -6,6 +6,8 @@ use anyhow::{Context as _, Result, bail};
 use carousel_client::Address;
 use carousel_protocol::admin::{Added, Plan, StatusReport};
 use serde::Serialize;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
 
 use crate::Verdict;
 use crate::connect::ask::Target;
@@ -68,11 +70,18 @@ async fn newcomers<'a>(target: &Target, args: &'a AddNodeArgs) -> Result<Vec<&'a
         if report.status.nodes.iter().any(|member| member.address == new.as_str() && member.reachable) {
             args.options.format().text(format!("{new} is a member already"));
         } else {
-            check_newcomer(target, new).await?;
+            check_newcomer(target, new)?;
+            probe(target, new).await.with_context(|| format!("cannot connect to {new}"))?;
             newcomers.push(new);
         }
     }
     Ok(newcomers)
+}
+
+/// Checks that something listens at `node`. It does not log in: a node gets the cluster's users when it joins.
+async fn probe(target: &Target, node: &Address) -> Result<()> {
+    timeout(target.connect_timeout, TcpStream::connect(node.as_str())).await??;
+    Ok(())
 }
 
 fn wording() -> Wording<'static> {

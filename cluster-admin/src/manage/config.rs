@@ -1,11 +1,11 @@
 //! `config get`, `set` and `unset`: the settings of all nodes at once.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use carousel_client::{Connection, Reply};
-use carousel_protocol::admin::{ClusterSettings, Status, is_cluster_wide_setting};
+use carousel_protocol::admin::{ClusterSettings, Status};
 use carousel_protocol::text::printable;
 use clap::{Args, Subcommand};
 use serde::Serialize;
@@ -17,11 +17,10 @@ use crate::{Format, Verdict, human, note};
 
 /// Changing `appendonly` takes a checkpoint.
 const SET_TIMEOUT: Duration = Duration::from_secs(300);
-/// The config group may take 10 s to decide.
-const STORE_TIMEOUT: Duration = Duration::from_secs(30);
+/// A change may wait for the config group several times.
+const STORE_TIMEOUT: Duration = Duration::from_secs(60);
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A node stores this setting in the cluster by itself.
 pub const SERVER_SCOPE: &str = "server-scope";
 
 /// Their values are shown only if they are asked for by name.
@@ -40,11 +39,11 @@ pub const SECRETS: [&str; 6] = [
 Examples:
   cluster-admin --node 10.0.0.1:6379 config get 'maxmemory*'
   cluster-admin --node 10.0.0.1:6379 config get --diff               only the settings in which nodes differ
-  cluster-admin --node 10.0.0.1:6379 config set maxmemory 4gb maxmemory-policy allkeys-lru --rewrite
+  cluster-admin --node 10.0.0.1:6379 config set maxmemory 4gb maxmemory-policy allkeys-lru
 
-`set` also stores cluster-wide settings, such as maxmemory-policy and notify-keyspace-events, in the cluster: a node that restarts
-or joins gets them, whatever its file says. Other settings are per node, and need --rewrite to survive a restart.
-`get` exits with 3 if a node does not answer. `set` exits with 1 unless every node has made the change.")]
+`set` changes all nodes or none, and the change outlives restarts. A node that is down or joins later gets it too.
+Only ports, addresses, files, zones, TLS, appendonly and masterauth stay with their node, and need --rewrite to survive a restart.
+`get` exits with 3 if a node does not answer. `set` exits with 1 if it has failed.")]
 pub struct ConfigArgs {
     #[command(subcommand)]
     action: Action,
@@ -56,7 +55,7 @@ pub struct ConfigArgs {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Show settings, with the nodes that have each value where they differ
+    /// Show settings and where their values come from, with the nodes that have each value where they differ
     Get {
         /// Names or glob patterns. A password is shown only if it is named exactly
         #[arg(value_name = "PATTERN", default_value = "*")]
@@ -72,15 +71,15 @@ enum Action {
         #[arg(value_names = ["NAME", "VALUE"], num_args = 2.., required = true, allow_negative_numbers = true)]
         pairs: Vec<String>,
 
-        /// Also write each node's settings to its configuration file, so that they survive a restart
+        /// Also write each node's settings to its configuration file
         #[arg(long)]
         rewrite: bool,
 
-        /// Change the nodes that answer even if others do not
+        /// Change a node's own settings, or its file, on the nodes that answer even if others do not
         #[arg(long)]
         force: bool,
     },
-    /// Remove cluster-wide settings from the cluster's store. Each node keeps its value until it restarts
+    /// Remove stored values. Each node keeps its value until it restarts, and then uses its own file's
     Unset {
         /// Their names
         #[arg(value_name = "NAME", required = true)]
@@ -104,6 +103,8 @@ struct Settings {
 struct Value {
     value: String,
     nodes: Vec<String>,
+    /// Where those nodes have it from.
+    sources: BTreeSet<String>,
 }
 
 #[derive(Serialize)]
@@ -129,10 +130,10 @@ pub async fn run(target: &Target, args: ConfigArgs) -> Result<Verdict> {
     }
 }
 
-/// Sets `server-scope cluster`.
-pub async fn widen_scope(target: &Target) -> Result<()> {
+/// Sets `server-scope`.
+pub async fn set_scope(target: &Target, scope: &str) -> Result<()> {
     let connection = target.connect().await?;
-    request(&connection, &["CONFIG", "SET", SERVER_SCOPE, "cluster"], &[], STORE_TIMEOUT).await.map(drop)
+    request(&connection, &["CONFIG", "SET", SERVER_SCOPE, scope], &[], STORE_TIMEOUT).await.map(drop)
 }
 
 async fn change_stored(connection: &Connection, verb: &str, args: &[String]) -> Result<ClusterSettings> {
@@ -140,28 +141,10 @@ async fn change_stored(connection: &Connection, verb: &str, args: &[String]) -> 
     Ok(serde_json::from_slice(reply.as_bytes().unwrap_or_default())?)
 }
 
-/// Stores the cluster-wide ones among the settings, and returns their names. A lone node stores none.
-async fn store(connection: &Connection, pairs: &[String]) -> Result<Vec<String>> {
-    // A value that `server-scope cluster` has stored would come back at the next restart, so it is replaced too.
+/// It is empty if the node does not tell, as for a user who may only read the values.
+async fn stored_settings(connection: &Connection) -> ClusterSettings {
     let reply = request(connection, &["CAROUSEL", "SETTINGS"], &[], TIMEOUT).await.ok();
-    let ClusterSettings { mut stored, .. } =
-        reply.and_then(|reply| serde_json::from_slice(reply.as_bytes()?).ok()).unwrap_or_default();
-    stored.remove(SERVER_SCOPE);
-    let shared = pairs.chunks(2).filter(|pair| {
-        let name = pair[0].to_ascii_lowercase();
-        // `CONFIG SET` has stored `list-compress-depth` already.
-        let needs_storing = is_cluster_wide_setting(name.as_bytes()) && name != "list-compress-depth";
-        needs_storing || stored.contains_key(&name)
-    });
-    let shared: Vec<_> = shared.flatten().cloned().collect();
-    if shared.is_empty() {
-        return Ok(Vec::new());
-    }
-    match change_stored(connection, "SET", &shared).await {
-        Ok(_) => Ok(shared.into_iter().step_by(2).collect()),
-        Err(error) if Code::behind(&error) == Code::NoCluster => Ok(Vec::new()),
-        Err(error) => Err(error),
-    }
+    reply.and_then(|reply| serde_json::from_slice(reply.as_bytes()?).ok()).unwrap_or_default()
 }
 
 async fn get(
@@ -172,18 +155,20 @@ async fn get(
 ) -> Result<Verdict> {
     let (nodes, mut failed) = connect_to_all(target).await?;
     let mut settings: BTreeMap<String, Vec<Value>> = BTreeMap::new();
+    let mut stored = BTreeMap::new();
     let mut answered = 0;
     for (node, connection) in &nodes {
         match request(connection, &["CONFIG", "GET"], patterns, TIMEOUT).await {
             Ok(reply) => {
                 answered += 1;
+                let mut known = stored_settings(connection).await;
                 for (name, value) in pairs_of(reply) {
-                    let values = settings.entry(name.to_ascii_lowercase()).or_default();
-                    match values.iter_mut().find(|known| known.value == value) {
-                        Some(known) => known.nodes.push(node.clone()),
-                        None => values.push(Value { value, nodes: vec![node.clone()] }),
-                    }
+                    let name = name.to_ascii_lowercase();
+                    let default = (!known.storable.is_empty()).then(|| "default".into());
+                    let source = known.sources.remove(&name).or(default);
+                    add_value(settings.entry(name).or_default(), value, node, source);
                 }
+                stored.append(&mut known.stored);
             }
             Err(error) => drop(failed.insert(node.clone(), format!("{error:#}"))),
         }
@@ -201,25 +186,23 @@ async fn get(
                 .for_each(|one| one.value = "(redacted)".into());
         }
     }
-    // A lone node refuses the question.
-    let ClusterSettings { mut stored, .. } =
-        target.carousel(&["SETTINGS"], TIMEOUT).await.unwrap_or_default();
     stored.retain(|name, _| settings.contains_key(name));
     let width = settings.keys().map(String::len).max().unwrap_or(0);
     for (name, values) in &settings {
         if is_uniform(values) {
-            format.text(format!("{name:width$}  {}", shown(&values[0].value)));
+            format.text(format!("{name:width$}  {}{}", shown(&values[0].value), values[0].origin()));
             continue;
         }
         format.text(format!("{name:width$}  DIFFERS"));
-        for Value { value, nodes } in values {
-            format.text(format!("{:width$}    {} on {}", "", shown(value), nodes.join(", ")));
+        for one in values {
+            format.text(format!(
+                "{:width$}    {} on {}{}",
+                "",
+                shown(&one.value),
+                one.nodes.join(", "),
+                one.origin()
+            ));
         }
-    }
-    for (name, value) in
-        stored.iter().filter(|(name, value)| settings[*name].iter().any(|one| one.value != **value))
-    {
-        note(format!("the cluster stores {name} {}, which a node gets when it restarts", shown(value)));
     }
     if settings.is_empty() {
         format.text(format!("no differences on {}", human::plural(answered as u64, "node")));
@@ -228,6 +211,23 @@ async fn get(
     let verdict = if failed.is_empty() { Verdict::Good } else { Verdict::Bad };
     format.json(&Settings { settings, stored, failed })?;
     Ok(verdict)
+}
+
+fn add_value(values: &mut Vec<Value>, value: String, node: &str, source: Option<String>) {
+    let at = values.iter().position(|known| known.value == value).unwrap_or_else(|| {
+        values.push(Value { value, nodes: Vec::new(), sources: BTreeSet::new() });
+        values.len() - 1
+    });
+    values[at].nodes.push(node.into());
+    values[at].sources.extend(source);
+}
+
+impl Value {
+    /// What follows the value on its line.
+    fn origin(&self) -> String {
+        let sources = Vec::from_iter(self.sources.iter().map(printable)).join("; ");
+        if sources.is_empty() { sources } else { format!("  ({sources})") }
+    }
 }
 
 async fn set(
@@ -240,44 +240,89 @@ async fn set(
     ensure!(pairs.len().is_multiple_of(2), "the last setting has no value: write NAME VALUE for each");
     // All connections are made first, because the change may be one of the password.
     let (nodes, mut failed) = connect_to_all(target).await?;
+    let first = target.connect().await?;
+    let storable = stored_settings(&first).await.storable;
+    let (lasting, own): (Vec<_>, Vec<_>) =
+        pairs.chunks(2).partition(|pair| storable.contains(&pair[0].to_ascii_lowercase()));
+    let needs_all_nodes = rewrite || !own.is_empty();
     ensure!(
-        failed.is_empty() || force,
+        failed.is_empty() || force || !needs_all_nodes,
         "nothing was changed, because not all nodes answer: {}. Use --force to change the others",
         list(&failed)
     );
-    let mut changed = Vec::new();
-    let mut last = None;
-    for (node, connection) in nodes {
-        if let Err(error) = request(&connection, &["CONFIG", "SET"], pairs, SET_TIMEOUT).await {
-            // Most likely the others would refuse it too.
-            ensure!(!changed.is_empty(), "{node}: {error:#}. No other node was changed");
-            failed.insert(node, format!("{error:#}"));
-            continue;
+    let mut undo = Undo::default();
+    let change = async {
+        undo.set_on_each(&nodes, &own.concat()).await?;
+        if !lasting.is_empty() {
+            change_stored(&first, "SET", &lasting.concat()).await?;
         }
-        if rewrite && let Err(error) = request(&connection, &["CONFIG", "REWRITE"], &[], TIMEOUT).await {
+        anyhow::Ok(())
+    };
+    if let Err(error) = change.await {
+        bail!("{error:#}{}", undo.run().await);
+    }
+    let names = |pairs: &[&[String]]| Vec::from_iter(pairs.iter().map(|pair| pair[0].clone()));
+    let all_names = names(&Vec::from_iter(pairs.chunks(2)));
+    format.text(format!("set {} on {}", all_names.join(", "), human::plural(nodes.len() as u64, "node")));
+    if !lasting.is_empty() {
+        format.text(format!("stored {}, for nodes that restart or join", names(&lasting).join(", ")));
+    }
+    if !own.is_empty() && !rewrite {
+        note(format!(
+            "a restart undoes the change of {}: add --rewrite, or edit the nodes' files",
+            names(&own).join(", ")
+        ));
+    }
+    if !needs_all_nodes {
+        std::mem::take(&mut failed)
+            .keys()
+            .for_each(|node| note(format!("{node} does not answer, and gets the change when it returns")));
+    }
+    for (node, connection) in nodes.iter().filter(|_| rewrite) {
+        if let Err(error) = request(connection, &["CONFIG", "REWRITE"], &[], TIMEOUT).await {
             failed.insert(node.clone(), format!("changed, but not written to its file: {error:#}"));
         }
-        changed.push(node.clone());
-        last = Some((node, connection));
     }
-    let mut stored = Vec::new();
-    if let Some((node, connection)) = last {
-        match store(&connection, pairs).await {
-            Ok(names) => stored = names,
-            Err(error) => {
-                drop(failed.insert(node, format!("changed, but not stored in the cluster: {error:#}")))
-            }
-        }
-    }
-    let names: Vec<_> = pairs.iter().step_by(2).map(String::as_str).collect();
-    format.text(format!("set {} on {}", names.join(", "), human::plural(changed.len() as u64, "node")));
-    if !stored.is_empty() {
-        format.text(format!("stored {} in the cluster, for nodes that restart or join", stored.join(", ")));
-    }
-    let result = Changed { changed, stored, failed };
+    let result = Changed { changed: nodes.into_keys().collect(), stored: names(&lasting), failed };
     format.json(&result)?;
     ensure!(result.failed.is_empty(), "{}", list(&result.failed));
     Ok(Verdict::Good)
+}
+
+/// The nodes whose own settings have been changed, each with the names and values that it had.
+#[derive(Default)]
+struct Undo<'a>(Vec<(&'a str, &'a Connection, Vec<String>)>);
+
+impl<'a> Undo<'a> {
+    async fn set_on_each(&mut self, nodes: &'a BTreeMap<String, Connection>, pairs: &[String]) -> Result<()> {
+        let names = Vec::from_iter(pairs.iter().step_by(2).cloned());
+        for (node, connection) in nodes.iter().filter(|_| !pairs.is_empty()) {
+            let before =
+                request(connection, &["CONFIG", "GET"], &names, TIMEOUT).await.context(node.clone())?;
+            request(connection, &["CONFIG", "SET"], pairs, SET_TIMEOUT).await.context(node.clone())?;
+            self.0.push((
+                node,
+                connection,
+                pairs_of(before).into_iter().flat_map(<[String; 2]>::from).collect(),
+            ));
+        }
+        Ok(())
+    }
+
+    /// Gives the nodes their old values. Returns what to add to the error.
+    async fn run(self) -> String {
+        let mut failed = Failures::new();
+        for (node, connection, before) in self.0 {
+            if let Err(error) = request(connection, &["CONFIG", "SET"], &before, SET_TIMEOUT).await {
+                failed.insert(node.into(), format!("{error:#}"));
+            }
+        }
+        if failed.is_empty() {
+            String::new()
+        } else {
+            format!(". These nodes keep the new values: {}", list(&failed))
+        }
+    }
 }
 
 /// Connects to every member, or to the node itself if it is in no cluster.

@@ -8,7 +8,7 @@ use carousel_protocol::admin::{Added, Created, MembersChanged, StatusReport};
 use clap::Args;
 
 use crate::connect::ask::Target;
-use crate::connect::code::{Code, is_about_first_rebalance};
+use crate::connect::code::is_about_first_rebalance;
 use crate::connect::wire::{info_field, keys_by_database};
 use crate::manage::bandwidth::Rate;
 use crate::manage::moves::{Move, MoveOptions, Wording};
@@ -39,7 +39,7 @@ pub struct CreateArgs {
     #[arg(long)]
     pub unsharded: bool,
 
-    /// What CONFIG SET, INFO, SLOWLOG, MONITOR and requirepass cover: node or cluster [default: node]
+    /// What INFO, SLOWLOG and MONITOR cover: node or cluster [default: cluster with --standalone, otherwise node]
     #[arg(long, value_name = "SCOPE", value_parser = ["node", "cluster"], hide_possible_values = true)]
     pub server_scope: Option<String>,
 
@@ -122,11 +122,9 @@ pub async fn create(target: &Target, args: &CreateArgs) -> Result<Verdict> {
                 .context("the cluster was created, but its databases are sharded; use `database unshard`")?,
         );
     }
-    if args.server_scope.as_deref() == Some("cluster") {
-        let done = config::widen_scope(&first).await;
-        done.context(
-            "the cluster was created, but its scope is node; use `config set server-scope cluster`",
-        )?;
+    if let Some(scope) = &args.server_scope {
+        let done = config::set_scope(&first, scope).await;
+        done.context("the cluster was created, but its scope is not set; use `config set server-scope`")?;
     }
     // A node that holds keys starts with all slots, and a rebalance spreads them.
     let mut is_moving = created.nodes.iter().any(|node| node.slots == 0);
@@ -247,25 +245,22 @@ pub async fn add_node(target: &Target, args: &AddNodeArgs) -> Result<Verdict> {
 
 /// The request behind a plain [`add_node`].
 pub async fn join(target: &Target, new: &Address) -> Result<Added> {
-    check_newcomer(target, new).await?;
+    check_newcomer(target, new)?;
     let context = || format!("cannot add {new}");
     target.carousel(&["ADDNODE", new.as_str()], TIMEOUT).await.with_context(context)
 }
 
-/// Checks that a node that is to join can be reached.
-pub async fn check_newcomer(target: &Target, new: &Address) -> Result<()> {
+/// Refuses a node that is to join itself. The member that is asked checks the rest: the newcomer need not
+/// know the operator's login.
+pub fn check_newcomer(target: &Target, new: &Address) -> Result<()> {
     if *new == target.node {
         bail!("{new} cannot be added to itself; name a member of the cluster with --node HOST:PORT");
     }
-    match target.at(new.clone()).connect().await {
-        // It gets the cluster's users only when it joins.
-        Err(error) if target.node.user().is_some() && Code::behind(&error) == Code::WrongPass => Ok(()),
-        result => result.map(drop),
-    }
+    Ok(())
 }
 
 async fn add_and_move(target: &Target, new: &Address, args: &AddNodeArgs) -> Result<Verdict> {
-    check_newcomer(target, new).await?;
+    check_newcomer(target, new)?;
     let new = new.as_str();
     let context = || format!("cannot add {new}");
     let old = match &args.replace {

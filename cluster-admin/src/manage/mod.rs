@@ -24,6 +24,7 @@ pub mod rebalance_by;
 pub mod reconcile;
 pub mod recover_config;
 pub mod ring;
+pub mod secret;
 pub mod status;
 pub mod top;
 pub mod wait;

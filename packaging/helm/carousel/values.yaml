@@ -48,7 +48,6 @@ resources:
   limits: { memory: 2Gi }
 
 # More settings of the server, such as `appendfsync: everysec`. A change restarts the nodes one at a time.
-# With `standalone`, add `server-scope: cluster`. The cluster stores that value: see docs/operate/server-scope.md.
 settings: {}
 
 # Each node's volume. These cannot change after the installation.

@@ -293,6 +293,8 @@ const CAROUSEL: &[SubcommandSpec] = &[
         .docs("0.5.0", "Returns a page of the cluster's locks, with their holders and waiters."),
     subcommand("SETTINGS", AtLeast(2), Place::Control, ADMIN)
         .docs("0.1.0", "Changes or returns the settings that the cluster stores for all nodes."),
+    subcommand("ROTATESECRET", Exactly(2), Place::Control, ADMIN)
+        .docs("0.7.0", "Replaces the secret that the cluster has made for its peer port."),
     subcommand("FEED", AtLeast(2), Place::Control, ADMIN)
         .docs("0.1.0", "Returns a shard's committed records, or lists the shards."),
     subcommand("CUT", AtLeast(2), Place::Control, ADMIN)

@@ -5,16 +5,12 @@ use std::future::Future;
 use std::pin::pin;
 use std::rc::Rc;
 
-use carousel_admin::control_request::{ControlRequest, parse_setting_edits};
 use carousel_node::clients::pubsub::Kind;
 use carousel_node::clients::registry::IDS_PER_RANGE;
 use carousel_node::clients::session::Session;
-use carousel_protocol::admin::is_cluster_wide_setting;
 use carousel_protocol::command_table::CommandId;
 use carousel_protocol::resp::number::parse_i64;
 use carousel_protocol::resp::{Reply, Version, parse_reply};
-use carousel_settings::SettingsChange;
-use carousel_settings::scope::LOCAL_READS;
 use carousel_shard::command::OwnedCommand;
 use carousel_shard::distributed::Answer;
 use futures::future::{Either, select};
@@ -31,16 +27,6 @@ fn execute_here(handle: &Rc<ShardHandle>, command: &OwnedCommand, session: &mut 
     execute_in_session(command, session, handle, &mut reply, handle.now());
     handle.spread_settings();
     reply
-}
-
-/// A valid `CONFIG SET` that names `local-reads` or a setting of compression. Only the control thread can execute that.
-fn change_for_control(command: &OwnedCommand) -> Option<SettingsChange> {
-    let argv = command.argv();
-    if command.spec.id != CommandId::Config || !argv.len().is_multiple_of(2) {
-        return None;
-    }
-    let change = SettingsChange::read(argv).ok()?;
-    (change.compression_setting().is_some() || change.value_of(LOCAL_READS).is_some()).then_some(change)
 }
 
 /// The patterns that have a subscriber on this node.
@@ -66,10 +52,7 @@ impl Router {
         let version = session.version;
         let subcommand = command.spec.subcommand(argv.get(1)).map_or("", |sub| sub.name);
         let has_no_script = self.handle.node.scripts.running.is_idle();
-        let own = match change_for_control(command) {
-            Some(change) => self.configure(change, version).await,
-            None => execute_here(&self.handle, command, session),
-        };
+        let own = execute_here(&self.handle, command, session);
         if command.spec.id == CommandId::Client && matches!(subcommand, "KILL" | "LIST" | "UNBLOCK") {
             return self.add_clients_of_others(command, subcommand, own, session).await;
         }
@@ -81,10 +64,6 @@ impl Router {
             let others = self.call_others(&|| Call::Patterns).await;
             let all: BTreeSet<_> = patterns(&self.handle).chain(others).collect();
             return reply_of(version, |out| out.integer(all.len() as i64));
-        }
-        if command.spec.id == CommandId::Config {
-            let shared = self.share_settings(command).await;
-            return shared.map_or_else(|text| reply_of(version, |out| out.error(&text)), |()| own);
         }
         let others = self.call_others(&|| Call::Node(Command(command.clone(), Version::Resp2))).await;
         let parse = |bytes: &[u8]| Some(parse_reply(bytes).ok()??.0);
@@ -149,37 +128,6 @@ impl Router {
             }
             _ => out.integer(replies.iter().filter_map(Reply::as_integer).sum()),
         })
-    }
-
-    async fn configure(&self, change: SettingsChange, version: Version) -> Vec<u8> {
-        let outcome = self.handle.ask_control(ControlRequest::Configure(change)).await;
-        self.handle.spread_settings();
-        reply_of(version, |out| match outcome {
-            Some(Ok(_)) => out.ok(),
-            Some(Err(text)) => out.error(&text),
-            None => out.error("ERR the node is stopping"),
-        })
-    }
-
-    /// Gives the other nodes the cluster-wide settings of a `CONFIG SET` that this node has executed.
-    async fn share_settings(&self, command: &OwnedCommand) -> Result<(), String> {
-        let args: Vec<_> = command.argv().iter().collect();
-        let pairs = args[2..].chunks(2).filter(|pair| is_cluster_wide_setting(pair[0])).flatten();
-        let args: Vec<_> = args[..2].iter().chain(pairs).copied().collect();
-        let map = self.handle.node.map();
-        let mut outcome = Ok(());
-        if map.joined() {
-            let words: Vec<_> = args[1..].iter().map(|arg| String::from_utf8_lossy(arg)).collect();
-            let request = ControlRequest::Settings(parse_setting_edits(&words)?);
-            let Some(Err(why)) = self.handle.ask_control(request).await else { return Ok(()) };
-            let why = why.trim_start_matches("ERR ");
-            outcome = Err(format!(
-                "ERR the nodes that are up have the setting, but may lose it at a restart: {why}"
-            ));
-        }
-        let shared = OwnedCommand::command(command.database, &args);
-        self.call_others(&|| Call::Node(Command(shared.clone(), Version::Resp2))).await;
-        outcome
     }
 
     /// The replies of the other nodes that answer in time.

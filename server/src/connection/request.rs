@@ -60,6 +60,11 @@ pub(crate) fn refused(text: impl Into<String>) -> Flow {
     Err(Refusal::Answer(text.into()))
 }
 
+fn is_node_call(spec: &CommandSpec, argv: Argv<'_>) -> bool {
+    spec.id == CommandId::Carousel
+        && argv.get(1).eq_ignore_ascii_case(carousel_admin::control_request::NODE_CALL.as_bytes())
+}
+
 /// Ends the batch, so that the connection can await a task.
 pub(crate) fn later(task: Task) -> Flow {
     Ok(Begun::Task(Box::new(task)))
@@ -494,6 +499,12 @@ impl Connection {
                 let entry = spec.subcommand(argv.get(1)).and(self.entry);
                 self.put_error(entry, &wrong_subcommand(spec, argv).unwrap_or_default());
                 return Ok(Begun::PassedOn);
+            }
+            Rejection::NoAuth | Rejection::NoPermission
+                if is_node_call(spec, argv) && !self.multi.is_open() =>
+            {
+                return ControlRequest::parse(spec, argv)
+                    .map_or_else(refused, |call| later(Task::Control(call)));
             }
             Rejection::NoAuth => "NOAUTH Authentication required.",
             Rejection::NoPermission => {

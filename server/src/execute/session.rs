@@ -8,7 +8,7 @@ use carousel_node::clients::session::{Login, Session};
 use carousel_protocol::command_table::CommandId;
 use carousel_protocol::resp::ReplyWriter;
 use carousel_settings::SettingsChange;
-use carousel_settings::scope::{APPENDFSYNC, COMPRESS_VALUES, LIST_COMPRESS_DEPTH, LOCAL_READS};
+use carousel_settings::scope::{COMPRESS_VALUES, LOCAL_READS, REQUIREPASS, Reach, SERVER_SCOPE};
 use carousel_shard::command::OwnedCommand;
 
 use crate::worker::ShardHandle;
@@ -67,11 +67,7 @@ pub(crate) fn login_after(command: &OwnedCommand, handle: &ShardHandle) -> Optio
         (CommandId::Hello, _) => credentials_of_hello(command.argv())?,
         _ => return None,
     };
-    handle.node.acl.table.load().authenticate(
-        user,
-        password,
-        handle.node.settings().password().as_deref(),
-    )?;
+    handle.node.authenticate(&handle.node.acl.table.load(), user, password)?;
     // `AUTH` with only a password fails if `default` needs none.
     let mut trial = detached_session(handle);
     let mut reply = Vec::new();
@@ -94,14 +90,14 @@ fn save_later(command: &OwnedCommand, handle: &ShardHandle, reply: &mut ReplyWri
     }
 }
 
-/// `CONFIG SET` within a transaction, of a setting whose change takes time. `list-compress-depth` and `appendfsync` are
-/// accepted there, and are changed after the transaction.
+/// `CONFIG SET` within a transaction, of a setting whose change takes time. Those that Redis has too are accepted there, and are changed
+/// after the transaction. A member refuses a password, because its client must learn whether the cluster has taken it.
 fn configure_later(change: SettingsChange, handle: &ShardHandle, reply: &mut ReplyWriter<'_>) {
-    if let Some(name) =
-        [COMPRESS_VALUES, LOCAL_READS].into_iter().find(|name| change.value_of(name).is_some())
-    {
+    let password = Some(REQUIREPASS).filter(|_| handle.node.is_member());
+    let mut refused = [COMPRESS_VALUES, LOCAL_READS, SERVER_SCOPE].into_iter().chain(password);
+    if let Some(name) = refused.find(|name| change.value_of(name).is_some()) {
         reply.error(&format!("ERR CONFIG SET of {name} is not possible within a transaction"));
-    } else if [LIST_COMPRESS_DEPTH, APPENDFSYNC].iter().any(|name| change.value_of(name).is_some()) {
+    } else if change.first_with(Reach::Uniform).is_some() {
         handle.tell_control(ControlRequest::Configure(change));
         reply.ok();
     } else {

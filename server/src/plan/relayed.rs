@@ -1,7 +1,6 @@
 //! The plans of requests that may need other nodes. Most come from clients that see the cluster as one server.
 
 use super::OneShard;
-use carousel_protocol::admin::is_cluster_wide_setting;
 use carousel_protocol::command_table::{CommandId, CommandSpec, Place};
 use carousel_protocol::resp::Argv;
 use carousel_protocol::{Database, SlotId};
@@ -97,9 +96,6 @@ fn route_by_name(spec: &'static CommandSpec, argv: Argv<'_>) -> Option<Relayed> 
         CommandId::PubSub if !is("HELP") => Relayed::Nodes,
         CommandId::Script if is("LOAD") || is("FLUSH") || is("KILL") => Relayed::Nodes,
         CommandId::Function if is("KILL") => Relayed::Nodes,
-        CommandId::Config if is("SET") && argv.skip(2).iter().step_by(2).any(is_cluster_wide_setting) => {
-            Relayed::Nodes
-        }
         CommandId::PSubscribe | CommandId::SSubscribe => Relayed::Subscribe,
         CommandId::Subscribe if argv.iter().any(|channel| channel.starts_with(b"__key")) => {
             Relayed::Subscribe

@@ -1,12 +1,11 @@
 //! The dialect of a search query that names none, and `FT.CONFIG`, which reads and sets it.
 
-use std::sync::atomic::Ordering::Relaxed;
-
 use carousel_admin::control_request::ControlRequest;
 use carousel_commands::glob::{Case, glob_match};
 use carousel_protocol::command_table::CommandId;
 use carousel_protocol::resp::{ReplyWriter, Version};
-use carousel_search::{Definition, Error, Request};
+use carousel_search::{Error, Request};
+use carousel_settings::SettingsChange;
 use carousel_shard::command::OwnedCommand;
 
 use super::Reader;
@@ -16,7 +15,6 @@ const SETTING: &str = "search-default-dialect";
 const OPTION: &[u8] = b"DEFAULT_DIALECT";
 /// The dialect in which a shard reads a query that names none.
 const BUILT_IN: u8 = 2;
-const WARNING_PAUSE_NS: u64 = 60_000_000_000;
 
 impl Reader<'_> {
     fn default_dialect(&self) -> u8 {
@@ -38,22 +36,17 @@ impl Reader<'_> {
         )
     }
 
-    /// Warns, at a limited rate, about a query that Redis would read differently. Its text may be private, and is not logged.
-    pub(super) fn warn_of_dialect(&self, index: &Definition, request: &Request, arguments: &[&[u8]]) {
-        let node = &self.handle.node;
-        let now_ns = self.handle.now().mono_ns;
-        let quiet_until_ns = &node.search.quiet_until_ns;
-        if node.settings().search_default_dialect == 0
-            && quiet_until_ns.load(Relaxed) <= now_ns
-            && request.differs_in_dialect_one(arguments)
-            && quiet_until_ns.fetch_max(now_ns + WARNING_PAUSE_NS, Relaxed) <= now_ns
-        {
-            tracing::warn!(
-                "a query on the index {:?} names no DIALECT, and means something else in Redis' default dialect. Set \
-                 {SETTING} to 1 for Redis' results, or to 2 to keep the current ones",
-                index.name
-            );
+    /// Refuses a query whose meaning depends on the dialect, if neither the query nor a setting names one.
+    pub(super) fn check_dialect(&self, request: &Request, arguments: &[&[u8]]) -> Result<(), Error> {
+        let has_default = self.handle.node.settings().search_default_dialect != 0;
+        if has_default || !request.differs_in_dialect_one(arguments) {
+            return Ok(());
         }
+        Err(Error::Refused(
+            "ERR the meaning of this query depends on its dialect. Add DIALECT 1 or DIALECT 2, or set a default with \
+             FT.CONFIG SET DEFAULT_DIALECT. Redis' default is 1"
+                .into(),
+        ))
     }
 
     /// `FT.CONFIG GET pattern` or `FT.CONFIG SET option value`.
@@ -90,12 +83,11 @@ impl Reader<'_> {
     }
 
     async fn set_default_dialect(&self, dialect: u8) -> Result<(), String> {
-        let node = &self.handle.node;
         let value = dialect.to_string();
-        if node.map().joined() {
-            let request = ControlRequest::Settings([(SETTING.into(), Some(value.clone()))].into());
-            self.handle.ask_control(request).await.ok_or("ERR the node is shutting down")??;
+        if !self.handle.node.map().joined() {
+            return self.handle.node.settings.update(|settings| settings.set_live(SETTING, &value).map(drop));
         }
-        node.settings.update(|settings| settings.set_live(SETTING, &value).map(drop))
+        let request = ControlRequest::ConfigureCluster(SettingsChange(vec![(SETTING.into(), value)]));
+        self.handle.ask_control(request).await.ok_or("ERR the node is shutting down")?.map(drop)
     }
 }

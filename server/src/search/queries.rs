@@ -90,7 +90,7 @@ impl Reader<'_> {
                 return Err(Error::Refused(CURSOR_IN_TRANSACTION.into()));
             }
             Some(request) => {
-                self.warn_of_dialect(definition, &request, &arguments[1..]);
+                self.check_dialect(&request, &arguments[1..])?;
                 let (task, table) = self.find(asked, &request, &pace).await?;
                 if !request.has_cursor() {
                     return { table }.write(usize::MAX, out, &pace).await;

@@ -52,7 +52,7 @@ impl CachedSettings {
             },
             has_hard_output_limit: output_limit.hard_bytes > 0,
             has_soft_output_limit: output_limit.has_soft(),
-            has_password: settings.password().is_some(),
+            has_password: settings.has_password(),
             has_local_reads: settings.local_reads,
             syncs_every_write: settings.syncs_every_write(),
             has_memory_limit: settings.maxmemory > 0,

@@ -15,7 +15,7 @@ LOAD = ["load", "--keys", KEYS, "--fill", "--verify"]
 
 @pytest.fixture(scope="module")
 def standalone():
-    with harness.Cluster().create(3, "--standalone") as cluster:
+    with harness.Cluster().create(3, "--standalone", "--server-scope", "node") as cluster:
         yield cluster
 
 

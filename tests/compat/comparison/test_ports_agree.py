@@ -369,7 +369,7 @@ def test_all_ports_answer_store_and_observe_alike(proxy_trio, valkey, tmp_path, 
 def test_the_client_port_of_a_standalone_cluster_answers_stores_and_observes_alike(tmp_path, stop_servers):
     # The other ways leave too few databases of the shared Valkey.
     valkey = harness.reference(tmp_path, harness.VALKEY).start()
-    cluster = harness.Cluster(tmp_path).create(3, "--standalone")
+    cluster = harness.Cluster(tmp_path).create(3, "--standalone", "--server-scope", "node")
     prepare(valkey)
     prepare(*cluster.nodes)
     assert_agree(ways_into_standalone(cluster), valkey)

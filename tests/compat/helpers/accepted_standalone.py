@@ -174,7 +174,7 @@ LIMITS = [
     Limit(
         "`CONFIG SET`",
         example=("CONFIG SET appendonly no",),
-        gets="cluster-admin config set",
+        gets="restart it with appendonly no",
     ),
     Limit("Other commands of operators", no_example="only the shape of their replies is compared"),
     Limit("Messages of a request on several databases", no_example="it needs concurrent requests"),

@@ -18,6 +18,8 @@ CALLS, PROXY, REPLICATION = 0, 2, 3
 FRAME = struct.Struct("<BII")
 OPEN, DATA = 1, 2
 PRELUDE_BYTES = 8
+#: Of a message of the handshake.
+LENGTH_BYTES = 2
 #: The dialler's id in the body of a hello. The variant and the cluster's id come before it.
 DIALLER = slice(21, 41)
 #: The same in a hello for calls, which names no cluster.
@@ -93,10 +95,19 @@ class LaneFlow(Flow):
     def __init__(self, source, sink):
         super().__init__(source, sink)
         self.shards, self.by_link = defaultdict(lambda: ShardFlow(self)), {}
+        self.has_proved = False
+
+    def take_proof(self):
+        """The dialler's part of the handshake, which precedes the frames. It is empty until it has arrived whole."""
+        size = LENGTH_BYTES + int.from_bytes(self.waiting[:LENGTH_BYTES], "little")
+        self.has_proved = len(self.waiting) >= size
+        proof = self.waiting[: size * self.has_proved]
+        del self.waiting[: len(proof)]
+        return proof
 
     def pass_on(self):
-        passed = bytearray()
-        while len(self.waiting) >= FRAME.size:
+        passed = bytearray() if self.has_proved else self.take_proof()
+        while self.has_proved and len(self.waiting) >= FRAME.size:
             kind, link, value = FRAME.unpack_from(self.waiting)
             size = FRAME.size + (value if kind == DATA else 0)
             if len(self.waiting) < size:

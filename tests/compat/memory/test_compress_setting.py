@@ -100,7 +100,7 @@ def test_a_change_at_one_member_reaches_all_and_stores_nothing_else(mode):
         assert ask(first.port, "CONFIG", "SET", "compress-values", "yes", "timeout", 777) == "OK"
         eventually("all compress", lambda: is_on(second) and is_on(third))
         assert ask(second.port, "CONFIG", "GET", "timeout") == ["timeout", "0"]
-        assert "set it to no" in str(ask(first.port, "CAROUSEL", "SETTINGS", "UNSET", "compress-values"))
+        assert "Set it to another value" in str(ask(first.port, "CAROUSEL", "SETTINGS", "UNSET", "compress-values"))
         cluster.admin("config", "set", "compress-values", "no")
         third.stop()
         third.start()

@@ -88,7 +88,7 @@ def test_a_lone_node_is_checked_for_memory_disk_and_certificates(tmp_path):
         assert harness.try_admin(node, "doctor").stdout.count("expires within 2 days") == 2
 
 
-def test_ports_beyond_loopback_need_a_password_and_a_secret(tmp_path):
+def test_ports_beyond_loopback_need_a_password(tmp_path):
     unshare = ["unshare", "--map-root-user", "--net", "sh", "-c"]
     require(subprocess.run([*unshare, "ip link"], capture_output=True).returncode == 0, "network namespaces and ip")
     node = harness.carousel(tmp_path, settings=["--bind", "0.0.0.0", "--cluster-announce-ip", harness.HOST])
@@ -104,7 +104,8 @@ def test_ports_beyond_loopback_need_a_password_and_a_secret(tmp_path):
         admin("cli", "CONFIG", "SET", "requirepass", "word")
         assert findings(admin("--password", "word", "doctor", "--json")) == []
         assert admin("--password", "word", "create", node.address).returncode == 0
-        assert ("password", []) in findings(admin("--password", "word", "doctor", "--json"))
+        # The cluster has made its own secret.
+        assert "password" not in dict(findings(admin("--password", "word", "doctor", "--json")))
 
 
 def test_a_changed_limit_of_the_container_is_seen_without_a_restart(tmp_path, stop_servers):

@@ -150,9 +150,9 @@ def test_stored_settings_reach_restarted_and_new_nodes_until_they_are_unset(clus
     for node in (third, new):
         eventually("it has the policy", lambda node=node: setting(node, "maxmemory-policy") == "allkeys-lru")
         assert setting(node, "notify-keyspace-events") == "xE"
-    assert setting(new, "maxclients") != "500"
+    assert setting(new, "maxclients") == "500"
 
-    harness.admin(first, "config", "unset", "maxmemory-policy")
+    harness.admin(first, "config", "unset", "maxmemory-policy", "maxclients")
     assert json.loads(harness.admin(first, "config", "get", "*", "--json"))["stored"] == {
         "notify-keyspace-events": "xE"
     }
@@ -160,5 +160,5 @@ def test_stored_settings_reach_restarted_and_new_nodes_until_they_are_unset(clus
     new.start()
     eventually("it has the events", lambda: setting(new, "notify-keyspace-events") == "xE")
     assert setting(new, "maxmemory-policy") == "noeviction"
-    for bad in (["maxclients", 5], ["maxmemory-policy", "nonsense"]):
+    for bad in (["masterauth", "word"], ["maxmemory-policy", "nonsense"]):
         assert call(first.port, "CAROUSEL", "SETTINGS", "SET", *bad).startswith(b"-ERR")

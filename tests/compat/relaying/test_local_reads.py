@@ -29,7 +29,8 @@ def by_role(cluster):
 
 
 def standalone(directory, *settings):
-    return harness.Cluster(directory, shards=3, settings=[*ON, *settings]).create(3, "--standalone")
+    cluster = harness.Cluster(directory, shards=3, settings=[*ON, *settings])
+    return cluster.create(3, "--standalone", "--server-scope", "node")
 
 
 def read_until_local(node, reader, key="key"):

@@ -18,7 +18,7 @@ SET_ALL = "for _, key in ipairs(KEYS) do redis.call('SET', key, 1) end return 1"
 @contextmanager
 def standalone(**options):
     """The cluster, the primary of database 0, and its replicas."""
-    with harness.Cluster(shards=3, **options).create(3, "--standalone") as cluster:
+    with harness.Cluster(shards=3, **options).create(3, "--standalone", "--server-scope", "node") as cluster:
         primary = primary_of(cluster)
         yield cluster, primary, *(node for node in cluster.nodes if node is not primary)
 

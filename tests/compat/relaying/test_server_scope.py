@@ -1,4 +1,4 @@
-"""With `server-scope cluster`, settings, the password and monitoring cover all nodes."""
+"""With `server-scope cluster`, monitoring covers all nodes."""
 
 import json
 import signal
@@ -9,9 +9,8 @@ import harness
 from harness import eventually
 from ports import Client, Error, ask, command_stats, info, multi
 
-SCOPED = ["--standalone", "--server-scope", "cluster"]
+SCOPED = ["--standalone"]
 AS_NODE = ["CLIENT", "FORWARD", "CLUSTER"]
-PASSWORDS = FIRST, SECOND, THIRD = ["first-secret", "second-secret", "third-secret"]
 
 
 @pytest.fixture(scope="module")
@@ -32,134 +31,25 @@ def after(first, node, *request):
         return client.call(*request)
 
 
-def values(nodes, name):
-    return [ask(node.port, "CONFIG", "GET", name)[1] for node in nodes]
-
-
-def logins(node):
-    return [word for word in PASSWORDS if ask(node.port, "AUTH", word) == "OK"]
-
-
-def with_file(node, path, text):
-    path.write_text(text)
-    node.argv.insert(1, str(path))
-    return node
-
-
-def test_the_scope_is_the_node_until_it_is_switched(cluster):
+def test_a_standalone_cluster_covers_all_nodes_until_its_scope_is_switched(cluster):
     nodes = cluster.create(3, "--standalone").nodes
 
     def is_suggested():
         notes = json.loads(harness.try_admin(nodes[0], "doctor", "--json").stdout)["notes"]
         return any("server-scope cluster" in note for note in notes)
 
-    assert is_suggested()
-    assert ask(nodes[0].port, "CONFIG", "SET", "timeout", 700) == "OK"
-    assert values(nodes, "timeout") == ["700", "0", "0"]
-    assert "not a cluster-wide" in ask(nodes[0].port, "CAROUSEL", "SETTINGS", "SET", "timeout", 1).text
-    with Client(nodes[1].port) as other:
-        assert other.call("CONFIG", "SET", "requirepass", FIRST) == "OK"
-        assert "differ in requirepass" in ask(nodes[0].port, "CONFIG", "SET", "server-scope", "cluster").text
-        assert other.call("CONFIG", "SET", "requirepass", "") == "OK"
-    cluster.admin("config", "set", "server-scope", "cluster")
+    for node in nodes:
+        ask(node.port, "ECHO", "counted")
+    eventually("all counts", lambda: command_stats(nodes[0])["echo"]["calls"] == 3)
     assert not is_suggested()
-    assert ask(nodes[0].port, "CONFIG", "SET", "timeout", 800) == "OK"
     cluster.admin("config", "set", "server-scope", "node")
-    assert ask(nodes[0].port, "CONFIG", "SET", "timeout", 900) == "OK"
-    assert values(nodes, "timeout") == ["900", "800", "800"]
+    assert command_stats(nodes[0])["echo"]["calls"] == 1
+    assert is_suggested()
 
 
 def test_a_cluster_takes_the_scope_from_its_nodes_settings(cluster):
-    cluster.form([cluster.new_node(proxy=True, settings=["--server-scope", "cluster"]) for _ in range(2)])
-    first, _ = cluster.nodes
-    eventually("the stored scope", lambda: "server-scope" in ask(first.port, "CAROUSEL", "SETTINGS"))
-    assert ask(first.proxy_port, "CONFIG", "SET", "timeout", 700) == "OK"
-    assert ask(first.port, "CONFIG", "SET", "timeout", 800) == "OK"
-    eventually("both values", lambda: values(cluster.nodes, "timeout") == ["800", "700"])
-
-
-@pytest.mark.remote_reads
-def test_settings_and_a_rewrite_reach_a_node_that_returns(cluster, tmp_path):
-    files = [tmp_path / f"{number}.conf" for number in range(3)]
-    cluster.form([with_file(cluster.new_node(), path, "appendfsync always\n") for path in files], *SCOPED)
-    first, _, last = cluster.nodes
-    last.stop()
-    change = ["CONFIG", "SET", "maxmemory", "1gb", "appendfsync", "no"]
-    eventually("a config leader", lambda: ask(first.port, *change) == "OK")
-    assert ask(first.port, "CONFIG", "REWRITE") == "OK"
-    last.start()
-    eventually("all files", lambda: all("maxmemory 1073741824" in path.read_text() for path in files))
-    assert values(cluster.nodes, "appendfsync") == ["no"] * 3
-    cluster.admin("config", "set", "maxmemory", "0")
-    stored = json.loads(ask(first.port, "CAROUSEL", "SETTINGS"))["stored"]
-    assert stored == {"appendfsync": "no", "maxmemory": "0", "server-scope": "cluster"}
-
-
-def test_a_value_that_one_node_rejects_changes_none(cluster):
-    strict = cluster.new_node(settings=["--user", "default", "on", "nopass", "~*", "&*", "+@all", "-lolwut"])
-    nodes = cluster.form([cluster.new_node(), strict], *SCOPED).nodes
-    for name, value, reason in [
-        ("requirepass", FIRST, strict.address),
-        ("maxmemory", "much", "memory value"),
-        ("port", 1, "cluster-admin config set port"),
-        ("masterauth", FIRST, "cluster-admin config set masterauth"),
-        ("save", "100 1 " * 1000, "at most 4096 bytes"),
-    ]:
-        assert reason in ask(nodes[0].port, "CONFIG", "SET", "timeout", 700, name, value).text
-        assert values(nodes, "timeout") == ["0", "0"]
-
-
-def test_a_replaced_password_opens_no_node(cluster, monkeypatch):
-    nodes = first, second, last = cluster.create(3, "--standalone").nodes
-    cluster.admin("config", "set", "requirepass", FIRST)
-    monkeypatch.setenv("CAROUSEL_PASSWORD", FIRST)
-    cluster.admin("config", "set", "server-scope", "cluster")
-
-    def has_only(word):
-        texts = (after(["AUTH", word], node, "CONFIG", "GET", "requirepass")[1] for node in nodes)
-        return all(logins(node) == [word] for node in nodes) and set(texts) == {word}
-
-    assert has_only(FIRST)
-    assert after(["AUTH", FIRST], second, "ACL", "SETUSER", "default", "resetpass", f">{SECOND}") == "OK"
-    eventually("the second password", lambda: has_only(SECOND))
-    last.stop()
-    with Client(first.port) as operator:
-        assert operator.call("AUTH", SECOND) == "OK"
-        eventually("a config leader", lambda: operator.call("CONFIG", "SET", "requirepass", THIRD) == "OK")
-    last.argv += ["--requirepass", FIRST]
-    last.spawn()
-    eventually("the third password", lambda: has_only(THIRD))
-    monkeypatch.setenv("CAROUSEL_PASSWORD", THIRD)
-    eventually("the warning", lambda: "the requirepass in this node's flags or file is ignored" in last.log_tail())
-    assert f"file of {last.address} is ignored" in harness.try_admin(first, "doctor").stdout
-    new = cluster.new_node(settings=["--requirepass", THIRD])
-    new.spawn()
-    eventually("the new node", lambda: after(["AUTH", THIRD], new, "PING") == "PONG")
-    cluster.admin("add-node", new.address, node=last)
-    new.kill()
-
-    for node in nodes:
-        node.kill()
-        for path in [node.log_path, *node.directory.rglob("*")]:
-            assert not path.is_file() or THIRD.encode() not in path.read_bytes(), path
-    last.spawn()
-    assert FIRST not in eventually("a login without the cluster", lambda: logins(last))
-    assert ask(last.port, "PING").text.startswith("NOAUTH")
-
-
-def test_loading_or_restoring_users_keeps_the_password(cluster, tmp_path, monkeypatch):
-    users = tmp_path / "users.acl"
-    users.write_text("user reader on >reads +get ~*\n")
-    (node,) = cluster.form([cluster.new_node(settings=["--aclfile", users])], *SCOPED).nodes
-    cluster.admin("backup", tmp_path / "backup")
-    cluster.admin("config", "set", "requirepass", FIRST)
-    monkeypatch.setenv("CAROUSEL_PASSWORD", FIRST)
-    assert after(["AUTH", FIRST], node, "ACL", "LOAD") == "OK"
-    assert logins(node) == [FIRST]
-    cluster.admin("restore", tmp_path / "backup", "--users")
-    assert logins(node) == [FIRST]
-    cluster.admin("config", "set", "requirepass", "")
-    assert ask(node.port, "PING") == "PONG"
+    cluster.form([cluster.new_node(settings=["--server-scope", "cluster"]), cluster.new_node()])
+    assert [ask(node.port, "CONFIG", "GET", "server-scope")[1] for node in cluster.nodes] == ["cluster"] * 2
 
 
 def test_counters_do_not_fall_when_a_node_hangs_or_restarts(cluster):

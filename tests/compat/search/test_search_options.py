@@ -15,7 +15,7 @@ def run(client, line, *more):
     return client.execute_command(*line.split(), *more)
 
 
-def test_the_asked_node_decides_the_dialect_and_warns_once(tmp_path):
+def test_the_asked_node_decides_the_dialect_or_refuses_a_query_that_depends_on_it(tmp_path):
     nodes = harness.Cluster(tmp_path, proxy=True).create(3).nodes
     clients = [moments.proxy(node) for node in nodes]
     run(clients[0], "FT.CREATE i SCHEMA t TEXT")
@@ -26,8 +26,12 @@ def test_the_asked_node_decides_the_dialect_and_warns_once(tmp_path):
         return [run(client, "FT.SEARCH i @t:'kettle'", *options)[0] for client in clients]
 
     redis.Redis(harness.HOST, nodes[1].port).config_set("search-default-dialect", 1)
-    assert totals() == totals() == [0, 30, 0]
-    assert [node.log_path.read_text().count("names no DIALECT") for node in nodes] == [1, 0, 1]
+    assert run(clients[1], "FT.SEARCH i @t:'kettle'")[0] == 30
+    for command in "FT.SEARCH", "FT.AGGREGATE":
+        with pytest.raises(redis.ResponseError, match="depends on its dialect"):
+            run(clients[0], f"{command} i @t:'kettle'")
+    assert run(clients[0], "FT.SEARCH i", "copper kettle")[0] == 30
+    assert totals("DIALECT", 1) == [30] * 3
     assert run(clients[2], "FT.CONFIG GET *") == [[b"DEFAULT_DIALECT", b"2"]]
     run(clients[0], "FT.CONFIG SET DEFAULT_DIALECT 1")
     harness.eventually("all nodes use dialect 1", lambda: totals() == [30] * 3)

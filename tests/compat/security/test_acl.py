@@ -252,7 +252,8 @@ def test_requirepass_is_a_password_of_default(lone):
         assert raw.call("CONFIG", "SET", "requirepass", "second") == OK
         assert raw.call("ACL", "SETUSER", "default", ">stored") == OK
         assert [raw.call("AUTH", word)[:3] for word in ("first", "second", "stored")] == [b"-WR", b"+OK", b"+OK"]
-        assert raw.call("CONFIG", "SET", "requirepass", "") == OK
+        # The flag still has a password.
+        assert raw.call("CONFIG", "SET", "requirepass", "").startswith(b"-ERR")
     assert harness.call(lone.port, "PING").startswith(b"-NOAUTH")
 
 

@@ -55,7 +55,7 @@ def test_config_covers_all_nodes_and_shows_differences(trio):
     first, second, third = trio.nodes
     assert (
         harness.admin(first, "config", "set", "timeout", "500", "acllog-max-len", "7")
-        == "set timeout, acllog-max-len on 3 nodes\n"
+        == "set timeout, acllog-max-len on 3 nodes\nstored timeout, acllog-max-len, for nodes that restart or join\n"
     )
     assert harness.admin(second, "config", "get", "timeout") == "timeout  500\n"
     harness.call(third.port, "CONFIG", "SET", "timeout", 600, "masterauth", "hunter2")
@@ -72,7 +72,7 @@ def test_config_covers_all_nodes_and_shows_differences(trio):
     assert try_admin(first, "config", "get", "timeout").returncode == 3
     assert "nothing was changed" in try_admin(first, "config", "set", "timeout", "0").stderr
     assert try_admin(first, "config", "get", "timeout").stdout == "timeout  500\n"
-    assert try_admin(first, "config", "set", "timeout", "0", "--force").stdout == "set timeout on 2 nodes\n"
+    assert try_admin(first, "config", "set", "timeout", "0", "--force").stdout.startswith("set timeout on 2 nodes\n")
     third.start()
 
 

@@ -63,7 +63,7 @@ def keys_at_home(cluster):
 
 
 def blocked_clients(cluster):
-    return sum(int(info(node, "clients")["blocked_clients"]) for node in cluster.nodes)
+    return int(info(cluster.nodes[0], "clients")["blocked_clients"])
 
 
 def copied_bytes(cluster):

@@ -55,6 +55,9 @@ fn speaks_as(who: Vec<u8>) -> impl Fn(TcpStream) + Clone + Send + 'static {
             let _ = if text.contains("PROBE") {
                 let head = format!("${}\r\n", who.len());
                 stream.write_all(&[head.as_bytes(), &who, b"\r\n"].concat())
+            } else if text.contains("NODECALL") {
+                // As the last release, whose calls need no proof.
+                stream.write_all(b"-ERR unknown subcommand 'NODECALL'\r\n")
             } else {
                 stream.write_all(b"+PONG\r\n")
             };

@@ -260,7 +260,10 @@ async fn a_lone_node_begins_empty_without_what_is_damaged() {
     for file in which {
         damage(&file(&server));
         let line = fault(&mut server, REFUSED).await;
-        assert!(line.contains("move everything but VERSION, node-id and config/ away"), "{line}");
+        assert!(
+            line.contains("move everything but VERSION, node-id, settings, secret and config/ away"),
+            "{line}"
+        );
         let _away = server.move_data_away();
         server.start().await;
         let mut raw = server.raw().await;

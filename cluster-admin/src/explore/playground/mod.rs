@@ -23,8 +23,8 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use crate::connect::ask::Target;
+use crate::manage::membership;
 use crate::manage::membership::CreateArgs;
-use crate::manage::{config, membership};
 use crate::{Verdict, human, note, say};
 use node::{Death, Launch, Node, Stop};
 use registry::{Answer, Record, Registry, Request};
@@ -273,9 +273,6 @@ impl Playground {
             let created = membership::create_cluster(&targets[0], &args).await?;
             created.notes.iter().for_each(|text| say(format!("note: {text}")));
             self.await_slots(&targets[0]).await?;
-            if self.wants_standalone {
-                config::widen_scope(&targets[0]).await?;
-            }
             self.wants_standalone
         };
         let entry = registry.enter(&Record { pid: std::process::id(), port: ports[0] })?;

@@ -13,7 +13,7 @@ use super::{Line, monitor, show, show_answer, verdict, without_indent};
 use crate::{Verdict, note};
 
 /// Sends line after line and shows each reply; goes on after an error reply, and stops where a node is lost: what
-/// comes after may build on what was lost.
+/// comes after may build on what was lost. It also stops at a line of a transaction that it cannot send.
 ///
 /// # Errors
 /// One line, with the number of the line at which it stopped.
@@ -52,6 +52,10 @@ pub async fn run(mut session: Session, form: Form) -> Result<Verdict> {
                 Err(error) => bail!("line {number}: {error:#}; the lines after it were not sent"),
             },
             Ok(Line::Command(command)) => match session.ask(&command, |_| {}).await {
+                Ok(answer) if command[0].eq_ignore_ascii_case(b"MULTI") && !session.is_queueing => {
+                    let _ = show_answer(form, &command, &answer);
+                    bail!("line {number}: no transaction has begun; the lines after it were not sent")
+                }
                 Ok(answer) => {
                     if verdict(&answer) != Verdict::Good {
                         worst = Verdict::Refused;
@@ -60,6 +64,11 @@ pub async fn run(mut session: Session, form: Form) -> Result<Verdict> {
                 }
                 Err(error) => bail!("line {number}: {error:#}; the lines after it were not sent"),
             },
+            Err(error) if session.is_queueing => {
+                bail!(
+                    "line {number}: {error}. Its transaction was discarded, and the lines after it were not sent"
+                )
+            }
             Err(error) => {
                 worst = Verdict::Refused;
                 note(format!("cluster-admin: line {number}: {error}"));
@@ -68,8 +77,11 @@ pub async fn run(mut session: Session, form: Form) -> Result<Verdict> {
         };
         if shown.is_err() {
             // Nobody reads what would come.
-            break;
+            return Ok(if session.is_queueing { Verdict::Refused } else { worst });
         }
+    }
+    if session.is_queueing {
+        bail!("the input has ended inside a transaction, so nothing of that was executed. End it with EXEC");
     }
     Ok(worst)
 }

@@ -30,7 +30,7 @@ pub struct Session {
     manners: Manners,
     connection: Option<Connection>,
     /// `MULTI` is open.
-    is_queueing: bool,
+    pub(super) is_queueing: bool,
     /// Of each command that `MULTI` has queued, the database that it selects: that counts once `EXEC` has done it.
     queued: Vec<Option<u32>>,
 }

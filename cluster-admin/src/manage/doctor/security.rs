@@ -37,9 +37,8 @@ fn check_overridden_passwords(nodes: &[Node], report: &mut Report) {
     let addresses: Vec<_> = overridden.map(|node| &*node.address).collect();
     if !addresses.is_empty() {
         report.notes.push(format!(
-            "The requirepass in the flags or file of {} is ignored, because server-scope is cluster and the cluster has stored its own. To \
-             change the password, run 'cluster-admin config set requirepass PASSWORD', with --rewrite if the nodes have files. If the \
-             stored one is right, correct the files.",
+            "The requirepass in the flags or file of {} is ignored, because the password has been changed since. Correct it there, \
+             because a node that loses its data directory needs it. 'cluster-admin config set requirepass PASSWORD --rewrite' corrects files.",
             addresses.join(", ")
         ));
     }

@@ -1,4 +1,4 @@
-//! Operators' commands under `server-scope cluster`, where they cover all nodes. See decision 75.
+//! Operators' commands that cover all nodes: those that change settings, and under `server-scope cluster` those that monitor. See decision 75.
 //!
 //! | module | job |
 //! |---|---|
@@ -56,13 +56,9 @@ impl Scoped {
     #[inline]
     pub(crate) fn of(spec: &CommandSpec, argv: Argv<'_>, session: &Session, node: &NodeView) -> Option<Self> {
         let scoped = Self::named(spec, argv)?;
-        let widens_scope = || {
-            scoped == Self::Configure
-                && SettingsChange::read(argv)
-                    .is_ok_and(|change| change.widens_scope() && node.needs_cluster_for(&change))
-        };
         let sees_one_server = session.relays() && !session.is_on_replica_port();
-        (sees_one_server && (node.scope.is_cluster() || widens_scope())).then_some(scoped)
+        let is_about_settings = matches!(scoped, Self::Configure | Self::Rewrite);
+        (sees_one_server && (is_about_settings || node.has_cluster_scope())).then_some(scoped)
     }
 
     #[inline]

@@ -121,16 +121,21 @@ impl Dialer {
         let secret = self.guard().secret();
         let keys = secret.as_ref().map_or(&[][..], Secret::keys);
         let mut connected = self.connect_with(socket, address, hello, keys.first()).await;
-        // While the secret changes, the other node may have only one of the two.
-        if let (Err(RpcError::Secret { mismatch: SecretMismatch::Different, .. }), [_, second]) =
-            (&connected, keys)
-        {
-            connected = self.connect_with(socket, address, hello, Some(second)).await;
+        // While the secret changes, the other node may have only one of the keys.
+        for key in keys.iter().skip(1) {
+            if let Err(RpcError::Secret { mismatch: SecretMismatch::Different, .. }) = connected {
+                connected = self.connect_with(socket, address, hello, Some(key)).await;
+            }
         }
-        if let Err(error @ RpcError::Secret { .. }) = &connected
-            && self.guard().log_limit.allows("secret", address)
-        {
-            tracing::error!("{error}");
+        if let Err(error @ RpcError::Secret { mismatch, .. }) = &connected {
+            if let Some(node) = hello.callee() {
+                self.guard().note_mismatch(node);
+            }
+            // Every newcomer lacks the cluster's own secret at first.
+            let is_usual = *mismatch == SecretMismatch::MissingThere && !self.guard().has_file();
+            if !is_usual && self.guard().log_limit.allows("secret", address) {
+                tracing::error!("{error}");
+            }
         }
         connected
     }

@@ -65,13 +65,19 @@ enum Role {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum SecretMismatch {
     /// Both have one.
-    #[error("has a different cluster secret: give all nodes the same cluster-secret-file")]
+    #[error(
+        "has a different cluster secret: give all nodes the same password, and the same cluster-secret-file if any has one"
+    )]
     Different,
     /// Only this node has one.
-    #[error("has no cluster secret, but this node requires one: start it with cluster-secret-file")]
+    #[error(
+        "has no cluster secret, but this node requires one: give it the same password, and the same cluster-secret-file if this node has one"
+    )]
     MissingThere,
     /// Only the other node has one.
-    #[error("requires a cluster secret, but this node has none: give all nodes the same cluster-secret-file")]
+    #[error(
+        "requires a cluster secret, but this node has none: give it the cluster's password, and its cluster-secret-file if it has one"
+    )]
     MissingHere,
 }
 

@@ -124,6 +124,8 @@ async fn serve(
     let admitted = admit(&mut stream, &hello, service.node(), service.guard(), note_caller);
     let is_proven = tokio::time::timeout(HELLO_TIMEOUT, admitted).await.map_err(|_| Fault::Harmless)??;
     let _strangers_place = (!service.has_peers()).then_some(hello_place);
+    // This node may get a secret later, and must then know which links have only claimed to have it.
+    let as_proven = |hello| ShardLinkHello { has_secret: is_proven, ..hello };
     match hello {
         Hello::Rpc(hello) => tokio::select! {
             biased;
@@ -131,8 +133,8 @@ async fn serve(
             () = service.guard().tls.revokes(is_encrypted) => {}
             ended = serve_calls(stream, hello, service.clone()) => ended?,
         },
-        Hello::Lane(hello) => on_link(LinkKind::Lane, hello, stream.into_socket()?),
-        Hello::ProxyLink(hello) => on_link(LinkKind::Proxy, hello, stream.into_socket()?),
+        Hello::Lane(hello) => on_link(LinkKind::Lane, as_proven(hello), stream.into_socket()?),
+        Hello::ProxyLink(hello) => on_link(LinkKind::Proxy, as_proven(hello), stream.into_socket()?),
     }
     Ok(())
 }

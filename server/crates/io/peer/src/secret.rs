@@ -1,14 +1,15 @@
 //! The secret that the members of a cluster share, and whether a node insists on it.
 //!
-//! A secret is introduced by a rolling restart, so a member that has it must accept members that do not have it yet. That
+//! The members of a running cluster get a secret one after another, so a member that has it must accept members that do not have it yet. That
 //! ends for good once all members have proved it. See `docs/decisions/0029-peers-prove-a-shared-secret.md`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::io::Read;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use carousel_cluster::config::SecretKey;
 use carousel_protocol::NodeId;
 use carousel_protocol::text::{Quotes, find_odd_space};
 use carousel_tls::SharedTls;
@@ -24,13 +25,13 @@ const SECRET_BYTES_MAX: usize = 4096;
 /// A number that is used in one handshake only and cannot be predicted.
 pub(super) type Nonce = [u8; 32];
 /// An HMAC-SHA256.
-pub(super) type Proof = [u8; 32];
+pub type Proof = [u8; 32];
 
-/// The content of a secret's file.
+/// Bytes that two nodes share, and prove to each other.
 #[derive(Clone)]
-pub(super) struct Key(Hmac<Sha256>);
+pub struct Key(Hmac<Sha256>);
 
-/// The content of `cluster-secret-file`, and of `cluster-second-secret-file` if that is set.
+/// The keys that a node accepts: at least one.
 #[derive(Clone)]
 pub struct Secret(Arc<[Key]>);
 
@@ -86,16 +87,16 @@ impl Key {
         Ok(Some(Self::new(&bytes)))
     }
 
-    fn new(bytes: &[u8]) -> Self {
+    pub fn new(bytes: &[u8]) -> Self {
         Self(Hmac::new_from_slice(bytes).expect("HMAC takes keys of any length"))
     }
 
-    pub(super) fn prove(&self, message: &[u8]) -> Proof {
+    pub fn prove(&self, message: &[u8]) -> Proof {
         self.0.clone().chain_update(message).finalize().into_bytes().into()
     }
 
     /// Compares in constant time.
-    pub(super) fn verifies(&self, message: &[u8], proof: &Proof) -> bool {
+    pub fn verifies(&self, message: &[u8], proof: &Proof) -> bool {
         self.0.clone().chain_update(message).verify_slice(proof).is_ok()
     }
 }
@@ -129,15 +130,31 @@ pub enum Shown {
     SecretOfAll,
 }
 
+/// A node's keys, by their origin.
+struct Keys {
+    of_cluster: Vec<Key>,
+    of_files: Option<Secret>,
+}
+
+impl Keys {
+    fn all(&self) -> Option<Secret> {
+        let of_files = self.of_files.iter().flat_map(Secret::keys);
+        let all: Arc<[Key]> = self.of_cluster.iter().chain(of_files).cloned().collect();
+        (!all.is_empty()).then_some(Secret(all))
+    }
+}
+
 /// Decides which connections a node accepts, in both directions.
 pub struct Guard {
-    secret: Option<watch::Sender<Secret>>,
-    /// Peers without the secret are refused. Never goes back to false.
+    keys: watch::Sender<Keys>,
+    /// Peers without the secret are refused.
     required: watch::Sender<bool>,
     /// All members are known to have the secret.
     is_complete: AtomicBool,
     /// Only holders of the secret can add to it.
     shown: watch::Sender<BTreeMap<NodeId, Shown>>,
+    /// The nodes that this one could not connect to, because their secrets differ.
+    mismatched: watch::Sender<BTreeSet<NodeId>>,
     seed: [u8; 32],
     nonces: AtomicU64,
     pub log_limit: LogLimit,
@@ -146,12 +163,13 @@ pub struct Guard {
 
 impl Guard {
     /// A guard that accepts peers without the secret until [`Self::require`] is called.
-    pub fn new(secret: Option<Secret>) -> Self {
+    pub fn new(of_files: Option<Secret>) -> Self {
         Self {
-            secret: secret.map(watch::Sender::new),
+            keys: watch::Sender::new(Keys { of_cluster: Vec::new(), of_files }),
             required: watch::Sender::new(false),
             is_complete: AtomicBool::new(false),
             shown: watch::Sender::default(),
+            mismatched: watch::Sender::default(),
             seed: carousel_runtime::random::random_bytes(),
             nonces: AtomicU64::new(0),
             log_limit: LogLimit::default(),
@@ -164,18 +182,47 @@ impl Guard {
     }
 
     pub fn secret(&self) -> Option<Secret> {
-        self.secret.as_ref().map(|secret| secret.borrow().clone())
+        self.keys.borrow().all()
     }
 
-    /// New connections use this secret. Established ones continue.
-    pub fn replace_secret(&self, secret: Secret) {
-        self.secret.as_ref().expect("only a node with a secret can change it").send_replace(secret);
+    /// Whether the node has `cluster-secret-file`.
+    pub fn has_file(&self) -> bool {
+        self.keys.borrow().of_files.is_some()
+    }
+
+    /// Completes when the node has a secret.
+    pub async fn has_secret(&self) {
+        let _ = self.keys.subscribe().wait_for(|keys| keys.all().is_some()).await;
+    }
+
+    /// New connections use this content of the files. Established ones continue.
+    pub fn replace_secret(&self, of_files: Secret) {
+        self.keys.send_modify(|keys| keys.of_files = Some(of_files));
+    }
+
+    /// The same for the secret that the cluster has made. A node that is left without any requires none.
+    pub fn replace_cluster_keys(&self, of_cluster: &[SecretKey]) {
+        self.keys
+            .send_modify(|keys| keys.of_cluster = of_cluster.iter().map(|key| Key::new(&key.0)).collect());
+        if self.secret().is_none() {
+            self.required.send_replace(false);
+        }
     }
 
     /// Refuses peers without the secret from now on, and ends their connections.
     pub fn require(&self) {
-        assert!(self.secret.is_some(), "only a node with a secret can require it");
+        assert!(self.secret().is_some(), "only a node with a secret can require it");
         self.required.send_replace(true);
+    }
+
+    /// Waits until connections have failed because the secrets differ, and returns the nodes meant since the last call.
+    pub async fn take_mismatched(&self) -> BTreeSet<NodeId> {
+        let _ = self.mismatched.subscribe().wait_for(|nodes| !nodes.is_empty()).await;
+        self.mismatched.send_replace(BTreeSet::new())
+    }
+
+    pub(super) fn note_mismatch(&self, node: NodeId) {
+        self.mismatched.send_if_modified(|nodes| nodes.insert(node));
     }
 
     pub fn is_required(&self) -> bool {

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use carousel_cluster::config::{ClusterState, ConfigCommand, ConfigReply, apply};
+use carousel_cluster::config::{ClusterState, ConfigCommand, ConfigReply, SecretKey, apply};
 use carousel_peer::addresses::AddressBook;
 use carousel_peer::dial::Dialer;
 use carousel_peer::rpc::{RpcError, RpcPool, RpcService};
@@ -59,8 +59,10 @@ pub struct GroupOptions {
     pub announce: Option<String>,
     /// Where this node listens for clients. If it is registered elsewhere, it opens only if no process with its id runs there.
     pub client_sockets: Vec<std::net::SocketAddr>,
-    /// The cluster secret.
+    /// The content of `cluster-secret-file`.
     pub secret: Option<Secret>,
+    /// The secret that the cluster has made, as far as the node knows it.
+    pub cluster_keys: Vec<SecretKey>,
     /// The node's certificates.
     pub tls: SharedTls,
 }
@@ -75,6 +77,7 @@ impl GroupOptions {
             announce: None,
             client_sockets: Vec::new(),
             secret: None,
+            cluster_keys: Vec::new(),
             tls: SharedTls::default(),
         }
     }
@@ -177,6 +180,7 @@ impl ConfigGroup {
         let commits = disk.commits.clone();
         let invitation = Arc::new(Invitation::new(disk.clone(), &loaded));
         let guard = Guard::new(options.secret.clone()).with_tls(options.tls.clone());
+        guard.replace_cluster_keys(&options.cluster_keys);
         let secrecy = Secrecy::open(guard, disk.clone(), &loaded).await;
         let secrecy = secrecy.map_err(|error| OpenError::Start(error.to_string()))?;
         let gate = Arc::new(Gate::new(me, loaded.vote.unwrap_or_default()));
@@ -225,7 +229,7 @@ impl ConfigGroup {
         let identity = Arc::new(Identity::default());
         let caught_up = watch::Sender::new(false);
         tasks.spawn(reach::run(seat.clone(), reach.clone(), identity.clone()));
-        tasks.spawn(secrecy.run(me, state.clone(), caught_up.subscribe()).map(drop));
+        tasks.spawn(secrecy.run(me, pool.dialer().clone(), state.clone(), caught_up.subscribe()).map(drop));
 
         let core = Core {
             me,

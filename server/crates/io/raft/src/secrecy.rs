@@ -3,15 +3,21 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use carousel_cluster::config::ClusterState;
+use carousel_peer::dial::Dialer;
 use carousel_peer::secret::{Guard, Shown};
 use carousel_protocol::NodeId;
+use futures::future::join_all;
 use tokio::sync::watch;
 
 use super::disk::{Disk, Loaded, Op};
 
-/// See the module.
+/// Between two attempts to get the proofs of the members.
+const PROOF_PAUSE: Duration = Duration::from_millis(250);
+
+/// A node's guard, and what its disk says of it.
 pub(super) struct Secrecy {
     pub(super) guard: Arc<Guard>,
     disk: Disk,
@@ -31,23 +37,30 @@ impl Secrecy {
         Ok(this)
     }
 
-    /// Runs until the secret is required or known to be out of use.
+    /// Runs until the secret is required.
     pub(super) async fn run(
         mut self,
         me: NodeId,
+        dialer: Dialer,
         mut state: watch::Receiver<Arc<ClusterState>>,
         mut caught_up: watch::Receiver<bool>,
     ) -> Option<()> {
         // An older state may lack members. And a node that has caught up without a secret is in a cluster that accepts that.
         caught_up.wait_for(|caught_up| *caught_up).await.ok()?;
         if self.guard.secret().is_none() {
-            return self.store(false).await.ok();
+            self.store(false).await.ok()?;
+            self.guard.has_secret().await;
         }
         let mut shown = self.guard.shown();
-        while !unproven(me, &state.borrow_and_update(), &shown.borrow_and_update()).is_empty() {
+        loop {
+            let missing = unproven(me, &state.borrow_and_update(), &shown.borrow_and_update());
+            if missing.is_empty() {
+                break;
+            }
             tokio::select! {
                 changed = state.changed() => changed.ok()?,
                 changed = shown.changed() => changed.ok()?,
+                () = ask_for_proofs(&dialer, missing) => {}
             }
         }
         // If the disk fails, the group stops.
@@ -66,6 +79,14 @@ impl Secrecy {
         }
         self.disk.write(|done| Op::SecretRequired(is_required, done)).await
     }
+}
+
+/// Only a handshake shows the secret, and the connections to these nodes may be older than it.
+async fn ask_for_proofs(dialer: &Dialer, nodes: Vec<NodeId>) {
+    tokio::time::sleep(PROOF_PAUSE).await;
+    let connect =
+        |node| async move { dialer.for_calls(&dialer.addresses().current(node)?, Some(node)).await.ok() };
+    join_all(nodes.into_iter().map(connect)).await;
 }
 
 /// The other members that are not known to have the secret.

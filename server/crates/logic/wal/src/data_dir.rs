@@ -39,6 +39,10 @@ const VERSION_WITHOUT_JOURNAL: u32 = 2;
 const LOCK_FILE: &str = "carousel.lock";
 const VERSION_FILE: &str = "VERSION";
 const NODE_ID_FILE: &str = "node-id";
+/// The lasting values of the settings.
+pub const SETTINGS_FILE: &str = "settings";
+/// The cluster secret.
+pub const SECRET_FILE: &str = "secret";
 const LAYOUT_FILE: &str = "layout";
 pub(super) const RUN_FILE: &str = "run";
 const REGISTRATION_FILE: &str = "registration";
@@ -86,7 +90,7 @@ pub enum DataDirError {
     },
     /// Nothing says which of the logs there are the current ones.
     #[error(
-        "data directory {path}: the file {LAYOUT_FILE} is missing or damaged, or an old one: it does not name the current logs. {anew}. To begin without the logs, move everything but VERSION, node-id and config/ away, or give an empty \
+        "data directory {path}: the file {LAYOUT_FILE} is missing or damaged, or an old one: it does not name the current logs. {anew}. To begin without the logs, move everything but VERSION, node-id, settings, secret and config/ away, or give an empty \
          directory with --dir", anew = anew(.path, .only)
     )]
     NoLayout {
@@ -917,7 +921,9 @@ fn check_version<S: Storage>(storage: &S, path: &Path) -> Result<u32, DataDirErr
 
 /// Earlier versions and copies leave the modes to the umask. The directory itself may hold other files, so its mode stays.
 fn restrict_own_files<S: Storage>(storage: &S, path: &Path) -> io::Result<()> {
-    const FILES: [&str; 10] = [
+    const FILES: [&str; 12] = [
+        SETTINGS_FILE,
+        SECRET_FILE,
         LOCK_FILE,
         VERSION_FILE,
         NODE_ID_FILE,

@@ -67,7 +67,9 @@ pub mod transactions;
 mod tests;
 
 pub use checkpoint::{CheckpointEnd, CheckpointHeader, CheckpointWriter};
-pub use data_dir::{DataDir, DataDirError, Layout, RegistrationNote, Rewrite, ShardLog};
+pub use data_dir::{
+    DataDir, DataDirError, Layout, RegistrationNote, Rewrite, SECRET_FILE, SETTINGS_FILE, ShardLog,
+};
 pub use journal::Journal;
 pub use log::{AppendError, CloseError, Cut, Log, LogOptions, LogSync};
 pub use record::{

@@ -130,7 +130,7 @@ pub enum RecoverError {
     /// Good data was damaged: not what a crash leaves.
     #[error(
         "{file} is damaged at byte {offset}, in data that was written completely. Check the disk, then restore the data \
-         directory from a backup. If other nodes hold replicas, you can instead move everything but VERSION, node-id and \
+         directory from a backup. If other nodes hold replicas, you can instead move everything but VERSION, node-id, settings, secret and \
          config/ away, and they refill this node{cut}",
         cut = way_to_cut(.file)
     )]
@@ -143,7 +143,7 @@ pub enum RecoverError {
     /// A checkpoint was damaged.
     #[error(
         "{file} is damaged at byte {offset}: it is a checkpoint, and the later log cannot be used without it. Check the disk, \
-         then restore the data directory from a backup. {without}Otherwise move everything but VERSION, node-id and config/ \
+         then restore the data directory from a backup. {without}Otherwise move everything but VERSION, node-id, settings, secret and config/ \
          away: a member is then refilled from its replicas, and a lone node starts empty",
         without = if *.has_first_segment { WITHOUT_CHECKPOINT } else { "" }
     )]
@@ -169,7 +169,7 @@ pub enum RecoverError {
     #[error(
         "{file} is good up to byte {offset} only, and {checkpoint} needs more of it, which was complete when that was made. \
          Check the disk, then restore the data directory from a backup. If other nodes hold replicas, you can instead move \
-         everything but VERSION, node-id and config/ away, and they refill this node{cut}",
+         everything but VERSION, node-id, settings, secret and config/ away, and they refill this node{cut}",
         cut = way_to_cut(.file)
     )]
     ShorterThanCheckpoint {
@@ -184,7 +184,7 @@ pub enum RecoverError {
     #[error(
         "the log in {dir} lacks its beginning, and the checkpoint that had it is missing (a file NUMBER.checkpoint). Put it \
          back, or restore the data directory from a backup. If other nodes hold replicas, you can instead move everything but \
-         VERSION, node-id and config/ away, and they refill this node"
+         VERSION, node-id, settings, secret and config/ away, and they refill this node"
     )]
     NoCheckpoint {
         /// The directory of the log.
@@ -193,7 +193,7 @@ pub enum RecoverError {
     /// The log does not begin, or does not go on, where it should.
     #[error(
         "{file} is missing or does not begin as a log does. Restore the data directory from a backup. If other nodes hold \
-         replicas, you can instead move everything but VERSION, node-id and config/ away, and they refill this node{cut}",
+         replicas, you can instead move everything but VERSION, node-id, settings, secret and config/ away, and they refill this node{cut}",
         cut = .after.as_deref().map(way_to_cut).unwrap_or_default()
     )]
     NoBeginning {

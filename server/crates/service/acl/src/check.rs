@@ -90,6 +90,12 @@ impl Selector {
             *command == spec.entry() && argv.len() > 1 && argv.get(1).eq_ignore_ascii_case(word.as_bytes())
         };
         if spec.id == CommandId::Carousel && argv.len() > 1 {
+            let sets_password = argv.get(1).eq_ignore_ascii_case(b"SETTINGS")
+                && argv.iter().any(|word| word.eq_ignore_ascii_case(b"requirepass"));
+            let config_set = CommandId::Config.spec().entry_of(b"SET");
+            if sets_password && !self.allowed[config_set.index()] {
+                return Err((0, Denial::Command(config_set)));
+            }
             return self.check_carousel(spec, argv.get(1));
         }
         if !self.allowed[entry.index()]

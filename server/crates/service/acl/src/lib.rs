@@ -20,4 +20,4 @@ pub use denial::Denial;
 pub use log::{Context, DenialLog, Event, Reason};
 pub use selector::{Selector, entries_in};
 pub use table::{Account, Table};
-pub use user::{DEFAULT_USER, RuleError, User, user_name};
+pub use user::{DEFAULT_USER, RuleError, User, password_hash, user_name};

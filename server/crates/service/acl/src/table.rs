@@ -6,7 +6,7 @@ use std::sync::Arc;
 use carousel_cluster::config::{StoredUser, Users};
 
 use super::selector::Selector;
-use super::user::{DEFAULT_USER, User};
+use super::user::{DEFAULT_USER, User, password_hash};
 
 /// A user under its name.
 pub struct Account {
@@ -129,28 +129,19 @@ impl Table {
         user.is_enabled && user.needs_no_password
     }
 
-    /// The user, if it is on and this is its password. `requirepass` is one more password of `default`, and overrides
+    /// The user, if it is on and this is its password. `requirepass` is the hash of one more password of `default`, and overrides
     /// its `nopass`.
     pub fn authenticate(
         &self,
         name: &[u8],
         password: &[u8],
-        requirepass: Option<&[u8]>,
+        requirepass: Option<&str>,
     ) -> Option<&Arc<Account>> {
         let account = self.named(name)?;
         let is_right = match requirepass.filter(|_| account.is_default()) {
-            Some(expected) => same_secret(expected, password),
+            Some(expected) => expected == password_hash(password),
             None => account.user.needs_no_password,
         };
         (account.user.is_enabled && (is_right || account.user.has_password(password))).then_some(account)
     }
-}
-
-/// Compares in a time that does not depend on how much of `given` is right.
-fn same_secret(expected: &[u8], given: &[u8]) -> bool {
-    let mut difference = expected.len() ^ given.len();
-    for (i, &byte) in given.iter().enumerate() {
-        difference |= usize::from(byte ^ expected[i % expected.len()]);
-    }
-    difference == 0
 }

@@ -147,7 +147,7 @@ impl User {
 
     /// Whether this is one of its passwords. The time of the comparison can reveal only a part of a hash.
     pub fn has_password(&self, password: &[u8]) -> bool {
-        self.password_hashes.contains(&hex::encode(Sha256::digest(password)))
+        self.password_hashes.contains(&password_hash(password))
     }
 
     /// Whether `db=` or `resetdbs` is in force in any of its selectors.
@@ -187,10 +187,15 @@ pub fn user_name(name: &[u8]) -> Result<&str, &'static str> {
         .ok_or("Usernames must be UTF-8 and not empty")
 }
 
+/// A password as a user stores it.
+pub fn password_hash(password: &[u8]) -> String {
+    hex::encode(Sha256::digest(password))
+}
+
 /// The hash that a rule about a password names.
 fn hash_in(rule: &[u8]) -> Result<String, &'static str> {
     match rule {
-        [b'>' | b'<', password @ ..] => Ok(hex::encode(Sha256::digest(password))),
+        [b'>' | b'<', password @ ..] => Ok(password_hash(password)),
         [_, hash @ ..]
             if hash.len() == 64 && hash.iter().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f')) =>
         {

@@ -66,7 +66,7 @@ pub(super) fn acl(
 /// `requirepass` overrides the `nopass` of `default`. It is not shown, not even as a hash.
 fn shown(account: &Account, node: &NodeView) -> User {
     let mut user = account.user.clone();
-    user.needs_no_password &= !account.is_default() || node.settings().password().is_none();
+    user.needs_no_password &= !account.is_default() || !node.settings().has_password();
     user
 }
 

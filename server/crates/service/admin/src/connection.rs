@@ -212,14 +212,7 @@ mod tests {
     const DESCRIPTION: &str = "$6|server|$5|redis|$7|version|$5|7.4.0|$5|proto|:P|$2|id|:1|$4|mode|$7|cluster|$4|role|$6|master|$7|modules|";
 
     fn set_password(tester: &Tester, password: &str) {
-        tester
-            .node
-            .settings
-            .update(|settings| {
-                settings.requirepass = password.into();
-                Ok::<_, ()>(())
-            })
-            .unwrap();
+        tester.node.settings.update(|settings| settings.set_live("requirepass", password).map(drop)).unwrap();
     }
 
     #[test]

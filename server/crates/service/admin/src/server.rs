@@ -10,6 +10,7 @@ use carousel_node::clients::session::Session;
 use carousel_protocol::command_table::CommandSpec;
 use carousel_protocol::resp::{Argv, ReplyWriter};
 use carousel_settings::foreign::{self, FOREIGN};
+use carousel_settings::scope::{REQUIREPASS, Reach};
 use carousel_settings::{Settings, SettingsChange, TABLE, password_bytes, table};
 
 use crate::secrecy::{HIDDEN, may_see_passwords};
@@ -70,7 +71,10 @@ fn get(argv: Argv<'_>, session: &Session, settings: &Settings, reply: &mut Reply
     reply.map(values.len());
     for (shown, value) in values.values() {
         reply.bulk(shown);
-        if !foreign::is_secret(shown) || value.is_empty() {
+        if shown.eq_ignore_ascii_case(REQUIREPASS.as_bytes()) && value.is_empty() && settings.has_password() {
+            // The node has only its digest.
+            reply.bulk(HIDDEN);
+        } else if !foreign::is_secret(shown) || value.is_empty() {
             reply.bulk(value.as_bytes());
         } else if may_see_passwords(session) {
             reply.bulk(&password_bytes(value));
@@ -98,7 +102,7 @@ fn set(argv: Argv<'_>, session: &mut Session, node: &NodeView, reply: &mut Reply
     if after.takes_work_after(&before)
         || reloads_tls
         || change.secret_setting().is_some()
-        || node.needs_cluster_for(&change)
+        || change.first_with(Reach::Uniform).is_some()
     {
         session.settings_change = Some(change);
         return;
@@ -117,7 +121,7 @@ CONFIG <subcommand> [<argument> ...], where <subcommand> is one of:
 GET <pattern> [<pattern> ...]
     Read the settings whose names fit a glob pattern.
 SET <name> <value> [<name> <value> ...]
-    Change settings on this node without a restart.
+    Change settings without a restart.
 RESETSTAT
     Set the counters in INFO back to zero.
 REWRITE
@@ -163,7 +167,7 @@ mod tests {
         check(
             &mut tester,
             &[
-                ("CONFIG SET timeout 5 appendfsync ALWAYS", "+OK|"),
+                ("CONFIG SET timeout 5 maxmemory-policy ALLKEYS-LRU", "+OK|"),
                 (
                     "CONFIG SET timeout 6 maxclients 20001",
                     &format!(
@@ -222,7 +226,7 @@ mod tests {
                 ),
             ],
         );
-        assert_eq!(tester.node.settings().appendfsync.name(), "always");
+        assert_eq!(tester.node.settings().maxmemory_policy, carousel_settings::EvictionPolicy::AllKeysLru);
         assert_eq!(tester.args(&[b"CONFIG", b"SET", b"save", b""]), "+OK\r\n");
     }
 

@@ -203,7 +203,7 @@ mod tests {
         assert!(tester.run("ACL CAT").contains("\r\nsortedset\r\n"));
         let hash = tester.run("ACL CAT HASH");
         assert!(hash.contains("\r\nhget\r\n") && !hash.contains("\r\nget\r\n"), "{hash}");
-        tester.run("CONFIG SET requirepass secret");
+        tester.node.settings.update(|settings| settings.set_live("requirepass", "secret").map(drop)).unwrap();
         assert!(!tester.run("ACL LIST").contains("nopass"));
     }
 }

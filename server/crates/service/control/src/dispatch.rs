@@ -58,7 +58,10 @@ impl Control {
                 json(self.replace_bandwidth(expected, limit).await?)
             }
             ControlRequest::RecoverConfig { dry_run } => json(self.recover_config(dry_run).await?),
-            ControlRequest::Settings(edits) => json(self.change_settings(edits).await?),
+            ControlRequest::Settings(request) => json(Box::pin(self.answer_settings(request)).await?),
+            ControlRequest::RotateSecret => json(Box::pin(self.rotate_secret()).await?),
+            ControlRequest::NodeCall(None) => json(self.challenges.lock().issue(self.process)),
+            ControlRequest::NodeCall(Some(call)) => json(self.answer_node_call(&call).await?),
             ControlRequest::Databases { wanted, rule, may_evict, dry_run } => {
                 json(Box::pin(self.databases(wanted, &rule, may_evict, dry_run)).await?)
             }
@@ -88,9 +91,9 @@ impl Control {
             ControlRequest::Cluster(request) => self.answer_cluster(request).await,
             ControlRequest::Save(request) => Ok(self.checkpoints.answer(request).await?),
             ControlRequest::Configure(change) => Box::pin(self.configure_node(change)).await,
-            ControlRequest::ConfigureCluster(change) => Box::pin(self.configure_cluster(&change)).await,
+            ControlRequest::ConfigureCluster(change) => Box::pin(self.configure_cluster(change)).await,
             ControlRequest::RewriteEverywhere => Box::pin(self.rewrite_everywhere()).await,
-            ControlRequest::Acl(request) => self.change_users(request).await,
+            ControlRequest::Acl(request) => Box::pin(self.change_users(request)).await,
             ControlRequest::Function(request) => self.functions.answer(request).await,
             ControlRequest::Shutdown { save, force, now } => {
                 self.stop_node(StopOptions { save, force, now }).await?;

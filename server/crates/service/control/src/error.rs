@@ -21,6 +21,12 @@ pub(crate) enum RequestError {
     /// The proposal may still be committed.
     #[error("ERR the config group did not decide, outcome unknown: {error}; see 'status'")]
     Undecided { error: ProposeError },
+    #[error("ERR the config group has no majority, so nothing was changed; see 'status'")]
+    NoMajority,
+    #[error(
+        "ERR the change is in force, but a restart will undo it, because the node cannot store it: {error}"
+    )]
+    NotStored { error: std::io::Error },
     #[error("ERR done, but this node has not heard of it yet; see 'status'")]
     NotHeard,
     #[error("ERR Errors trying to SHUTDOWN. Check logs.")]

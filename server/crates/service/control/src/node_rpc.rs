@@ -90,7 +90,7 @@ pub enum NodeRequest {
     /// Note these counts of my subscribers.
     Subscriptions(carousel_node::clients::pubsub::Update),
     /// Do your part of a `CONFIG` command for all nodes.
-    Scope(crate::catalog::scope::Question),
+    Settings(crate::catalog::settings::questions::Question),
     /// Are writes refused because your memory is full?
     OutOfMemory,
     /// Report the prefixes of your keys, and whether any has one of these.
@@ -161,8 +161,8 @@ pub enum NodeReply {
     Retired20(Retired),
     /// To [`NodeRequest::ModeChange`]; `None` if the node could not do it.
     ModeChange(Option<crate::mode_change::member::Answer>),
-    /// To [`NodeRequest::Scope`]: yes, or an error reply.
-    Scope(Result<(), String>),
+    /// To [`NodeRequest::Settings`]: yes, or an error reply.
+    Settings(Result<(), String>),
     /// To [`NodeRequest::OutOfMemory`].
     OutOfMemory(bool),
     /// To [`NodeRequest::Prefixes`].
@@ -252,8 +252,8 @@ pub(super) fn node_handler(
                 Ok(NodeRequest::ModeChange(question)) => {
                     NodeReply::ModeChange(crate::mode_change::member::answer(view, shards, question).await)
                 }
-                Ok(NodeRequest::Scope(question)) => {
-                    NodeReply::Scope(crate::catalog::scope::answer(view, question).await)
+                Ok(NodeRequest::Settings(question)) => {
+                    NodeReply::Settings(crate::catalog::settings::questions::answer(view, question).await)
                 }
                 Ok(NodeRequest::ShardingCosts) => {
                     NodeReply::ShardingCosts(view.sharding_costs.read(carousel_node::clock::now()))
@@ -363,6 +363,8 @@ pub(super) async fn stats_here(view: &NodeView, shards: &[ShardSender]) -> NodeS
     let map = view.map();
     let settings = view.settings();
     let is_exposed = settings.listen_on().iter().any(|address| !address.ip.to_canonical().is_loopback());
+    let has_secret =
+        view.has_cluster_secret.load(Ordering::Relaxed) || !settings.cluster_secret_file.is_empty();
     NodeStats {
         keys: totals.keys,
         keys_led: totals.keys_led,
@@ -371,7 +373,7 @@ pub(super) async fn stats_here(view: &NodeView, shards: &[ShardSender]) -> NodeS
         keys_sent: totals.plan_keys,
         bytes_sent: totals.plan_bytes,
         has_begun: map.joined() && map.registered,
-        peer_port_is_open: is_exposed && settings.peer_port() != 0 && settings.cluster_secret_file.is_empty(),
+        peer_port_is_open: is_exposed && settings.peer_port() != 0 && !has_secret,
         catching_up: view.catches_up.load(Ordering::Relaxed),
         full_bytes: full_bytes(&totals),
         keys_to_compress: Some(totals.keys_to_compress),

@@ -19,9 +19,9 @@ use futures::future::LocalBoxFuture;
 use tokio::sync::Notify;
 use tokio::time::MissedTickBehavior;
 
-use crate::catalog::cluster_settings::AppliedSettings;
 use crate::catalog::functions::FunctionStore;
 use crate::catalog::indexes::IndexStore;
+use crate::catalog::settings::AppliedSettings;
 use crate::catalog::users::UserStore;
 use crate::healing::witnesses;
 use crate::persistence::sync::sync_logs;

@@ -20,16 +20,18 @@ use carousel_shard::ShardOptions;
 use carousel_wal::{DataDir, DiskStorage};
 use tokio::sync::{Notify, mpsc};
 
-use crate::catalog::cluster_settings::{AppliedSettings, apply_before_load};
 use crate::catalog::compression;
 use crate::catalog::functions::FunctionStore;
 use crate::catalog::indexes::IndexStore;
+use crate::catalog::settings::{self, AppliedSettings, apply_before_load};
 use crate::catalog::users::{self, UserStore};
 use crate::controller::{Input, run_controller};
 use crate::listen::listeners::Entrances;
 use crate::listen::socket::Door;
 use crate::membership::address::{host_to_register, peer_address_to_offer};
 use crate::membership::reservation::Reserved;
+use crate::membership::secret::HeldSecret;
+use crate::membership::signed::Challenges;
 use crate::node_rpc::node_handler;
 use crate::persistence::checkpoint::Checkpoints;
 use crate::publish::Publisher;
@@ -100,6 +102,8 @@ pub(super) struct Control {
     /// The host that this process registers; unset to keep the one that the cluster knows.
     pub(super) host: OnceLock<String>,
     pub(super) identity: std::sync::Mutex<Identity>,
+    pub(super) secret: HeldSecret,
+    pub(super) challenges: parking_lot::Mutex<Challenges>,
     /// What the node listens on.
     pub(super) entrances: tokio::sync::Mutex<Entrances>,
 }
@@ -151,7 +155,15 @@ async fn run_until_stopped(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDi
         ready,
         set_log_level,
     } = seat;
-    let mut log_level = LogLevelWatch { applied: view.settings().loglevel, apply: set_log_level };
+    // From here on one listens all the time: a signal that nobody listens for at its moment would be lost.
+    let mut signals = StopSignals::listen()?;
+    outlive_others()?;
+    let mut stored = stored_state(&dir).await;
+    if let Some(stored) = &stored {
+        apply_before_load(&view, &stored.committed);
+    }
+    let mut log_level = LogLevelWatch { applied: None, apply: set_log_level };
+    log_level.follow(&view);
     let found_users = users::OnDisk::load(&view)?;
     if dir.was_members() {
         view.clients().use_own_id_range(process);
@@ -160,9 +172,6 @@ async fn run_until_stopped(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDi
     }
     let places = ClientPlaces::new(clients_possible, shards.len());
     let mut entrances = Entrances::open(clients, shards.clone(), view.clone(), places)?;
-    // From here on one listens all the time: a signal that nobody listens for at its moment would be lost.
-    let mut signals = StopSignals::listen()?;
-    outlive_others()?;
     let is_directory_new = dir.previous_run().is_none();
     let host = host_to_register(&view.settings());
     repair::allow_config_repair(&dir);
@@ -170,14 +179,15 @@ async fn run_until_stopped(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDi
     let settings = view.settings();
     let client_sockets =
         settings.listen_on().iter().map(|bound| (bound.ip, settings.client_port()).into()).collect();
+    let held_secret = HeldSecret::read(&view, stored.as_ref().map(|stored| &stored.committed.secret));
     let group_options = GroupOptions {
+        cluster_keys: held_secret.get().keys,
         announce,
         client_sockets,
         secret,
         tls: view.tls.clone(),
         ..GroupOptions::new(dir.config_dir(), me)
     };
-    let mut stored = stored_state(&dir).await;
     if let Some(outdated) = stored.as_ref().and_then(StoredState::outdated) {
         let migration =
             Migration { view: &view, stored: outdated, options: group_options.clone(), peers: &peers };
@@ -186,9 +196,11 @@ async fn run_until_stopped(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDi
         }
         stored = stored_state(&dir).await;
     }
-    if let Some(stored) = stored {
+    // A migration may have brought later changes.
+    if let Some(stored) = &stored {
         apply_before_load(&view, &stored.committed);
     }
+    let has_stored_state = stored.is_some_and(|stored| stored.committed.cluster_id.is_some());
     compression::decide_before_load(&view);
     for shard in &mut options {
         shard.packing = view.settings().packing();
@@ -221,6 +233,7 @@ async fn run_until_stopped(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDi
         (dir, loaded) = again;
     }
     let mut found = fill_shards(dir, loaded?, &view, &shards).await?;
+    settings::report::log_values(&view);
     give_dialer(&shards, &group.dialer());
     // A member whose memory of the cluster is gone waits as well: its copies are not a lone node's to serve.
     let has_begun = group.has_begun().await;
@@ -259,7 +272,7 @@ async fn run_until_stopped(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDi
     entrances.open_to_peers(peers, group.service(), on_link)?;
     let control = Arc::new(Control {
         checkpoints: checkpoints.clone(),
-        settings: Arc::new(AppliedSettings::new(checkpoints.clone())),
+        settings: Arc::new(AppliedSettings::new(me, process, has_stored_state, checkpoints.clone())),
         functions: functions.clone(),
         indexes: indexes.clone(),
         users: users.clone(),
@@ -275,8 +288,11 @@ async fn run_until_stopped(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDi
         was_member,
         host: host.map(OnceLock::from).unwrap_or_default(),
         identity: std::sync::Mutex::default(),
+        secret: held_secret,
+        challenges: Default::default(),
         entrances: tokio::sync::Mutex::new(entrances),
     });
+    control.record_lines_at_start().await;
     control.reserve_again().await;
     control.guard_identity(is_directory_new).await;
     control.use_seeds().await;
@@ -284,9 +300,9 @@ async fn run_until_stopped(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDi
     spawn(control.clone().watch_problems());
     spawn(control.clone().scrub());
     spawn(crate::report::durability::sample_sync_times(view.clone()));
-    spawn(control.clone().follow_scope());
-    spawn(control.clone().propose_compression());
-    spawn(control.clone().propose_local_reads());
+    spawn(control.clone().keep_settings());
+    spawn(control.clone().follow_secret());
+    spawn(control.clone().offer_secret());
     spawn(control.clone().store_own_sync_policy());
     spawn(compression::watch_remaining_values(control.view.clone()));
     spawn(control.clone().offer_password());
@@ -308,6 +324,7 @@ async fn run_until_stopped(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDi
     let note = found.dir().registration_note();
     spawn(async move {
         registering.settle_host().await;
+        Box::pin(registering.take_edits()).await;
         run_controller(registering, channel, note).await;
     });
     let log_failed = Arc::new(Notify::new());
@@ -388,16 +405,16 @@ pub fn give_dialer(shards: &[ShardSender], dialer: &Dialer) {
 
 /// Makes a change of `loglevel` take effect.
 struct LogLevelWatch {
-    applied: LogLevel,
+    applied: Option<LogLevel>,
     apply: Box<dyn Fn(LogLevel)>,
 }
 
 impl LogLevelWatch {
     fn follow(&mut self, view: &NodeView) {
         let wanted = view.settings().loglevel;
-        if wanted != self.applied {
+        if Some(wanted) != self.applied {
             (self.apply)(wanted);
-            self.applied = wanted;
+            self.applied = Some(wanted);
         }
     }
 }

@@ -166,7 +166,9 @@ mod tests {
         for credentials in [None, Some("default:anything"), Some(":")] {
             assert_eq!(ask(credentials), Err(Denial::NoPassword), "{credentials:?}");
         }
-        view.settings.publish(Settings { requirepass: "a:b".into(), ..Settings::default() });
+        let mut settings = Settings::default();
+        settings.set_live("requirepass", "a:b").unwrap();
+        view.settings.publish(settings);
         assert_eq!(ask(None), Err(Denial::Unauthenticated));
         assert_eq!(ask(Some("default:a")), Err(Denial::Unauthenticated));
         assert_eq!(ask(Some("default:a:b")), Ok(()));

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 
 use carousel_protocol::ShardId;
 use carousel_search::{Catalog, Cursors, Definition, IndexUsage};
@@ -16,8 +15,6 @@ pub struct Search {
     pub catalog: Published<Catalog>,
     /// A client may read a cursor through any connection to this node.
     pub cursors: Mutex<Cursors>,
-    /// Until this monotonic time, no warning about the default dialect is logged.
-    pub quiet_until_ns: AtomicU64,
     /// By shard, and then by an index's fingerprint.
     usage: Mutex<BTreeMap<ShardId, BTreeMap<u64, IndexUsage>>>,
     /// How many commands of this node's clients have read each index, by its fingerprint.
@@ -29,7 +26,6 @@ impl Default for Search {
         Self {
             catalog: Published::new(Catalog::default()),
             cursors: Mutex::default(),
-            quiet_until_ns: AtomicU64::new(0),
             usage: Mutex::default(),
             uses: Mutex::default(),
         }

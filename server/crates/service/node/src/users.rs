@@ -42,7 +42,7 @@ pub enum AccessError {
 impl NodeView {
     /// Whether a client gets in without a password.
     pub fn is_open(&self) -> bool {
-        self.settings().password().is_none() && self.acl.table.load().is_open()
+        !self.settings().has_password() && self.acl.table.load().is_open()
     }
 
     /// Checks a request that does not come through a client connection. `credentials` are a user name and a password.
@@ -63,12 +63,10 @@ impl NodeView {
             self.acl.log.add(event, client.into(), now.unix_ms, settings.acllog_max_len as usize);
         };
         let account = match credentials {
-            Some((name, password)) => {
-                table.authenticate(name, password, settings.password().as_deref()).or_else(|| {
-                    log(Reason::Auth, b"AUTH".into(), name);
-                    None
-                })
-            }
+            Some((name, password)) => self.authenticate(&table, name, password).or_else(|| {
+                log(Reason::Auth, b"AUTH".into(), name);
+                None
+            }),
             // A browser first asks without credentials.
             None => self.is_open().then(|| table.default_user()),
         };
@@ -101,7 +99,7 @@ impl NodeView {
     pub fn log_out(&self, session: &mut Session) {
         let version = self.acl.table.version();
         let table = self.acl.table.load();
-        session.authenticated = table.is_open() && self.settings().password().is_none();
+        session.authenticated = table.is_open() && !self.settings().has_password();
         session.set_user(table.default_user(), &table, version);
     }
 
@@ -116,7 +114,7 @@ impl NodeView {
     ) -> bool {
         let version = self.acl.table.version();
         let table = self.acl.table.load();
-        let Some(account) = table.authenticate(name, password, self.settings().password().as_deref()) else {
+        let Some(account) = self.authenticate(&table, name, password) else {
             let reason = Reason::Auth;
             let context = Context::TopLevel;
             self.log_event(
@@ -172,6 +170,23 @@ impl NodeView {
         );
     }
 
+    /// Records in `ACL LOG` that a caller has failed to prove a password.
+    pub fn log_refused_node(&self) {
+        let object = b"carousel|nodecall".into();
+        let event = Event {
+            reason: Reason::Auth,
+            context: Context::TopLevel,
+            object,
+            user: carousel_acl::DEFAULT_USER.into(),
+        };
+        self.acl.log.add(
+            event,
+            String::new(),
+            crate::clock::now().unix_ms,
+            self.settings().acllog_max_len as usize,
+        );
+    }
+
     fn log_event(&self, event: Event, client: u64, now: Now) {
         let line = self.clients.get(client).map(|client| client.line(now)).unwrap_or_default();
         self.acl.log.add(event, line, now.unix_ms, self.settings().acllog_max_len as usize);
@@ -200,6 +215,7 @@ impl NodeView {
                 client.wake();
             }
             self.close_subscribers_without_access(&table, None);
+            self.review_password_text();
         }
         self.acl.revision.store(users.revision, Ordering::Release);
     }

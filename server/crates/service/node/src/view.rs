@@ -65,6 +65,9 @@ struct Baseline {
 pub struct NodeView {
     /// The settings in force. `CONFIG SET` publishes here; shards look at its version.
     pub settings: Published<Settings>,
+    pub(crate) setting_store: crate::settings::SettingStore,
+    /// The `requirepass` of the node's file or flags.
+    pub password: crate::password::LinePassword,
     /// The commands that are renamed or disabled.
     pub renames: Renames,
     /// The certificates in force.
@@ -79,7 +82,7 @@ pub struct NodeView {
     pub shards: Box<[Arc<ShardMetrics>]>,
     /// How many keys the other members have.
     pub peer_keys: crate::metrics::PeerKeys,
-    /// `server-scope`, and the counters of all nodes.
+    /// The counters of all nodes.
     pub scope: crate::scope::Scope,
     /// Which shards are busy or hung.
     pub liveness: Liveness,
@@ -148,6 +151,8 @@ pub struct NodeView {
     pub ignores_relayed: AtomicBool,
     /// Its data directory is a member's. This is known before the data is loaded.
     pub has_members_directory: AtomicBool,
+    /// It has the secret that its cluster has made for the peer port.
+    pub has_cluster_secret: AtomicBool,
     /// Its disk, its links and its repairs.
     pub health: Health,
     /// See [`Self::slot_meter`].
@@ -210,7 +215,10 @@ impl NodeView {
     pub fn new(settings: Settings, map: MapView, shard_count: u16, process: ProcessIdentity) -> Self {
         Self {
             renames: settings.renames.clone(),
-            scope: crate::scope::Scope::new(&settings),
+            scope: Default::default(),
+            setting_store: Default::default(),
+            password: Default::default(),
+            has_cluster_secret: AtomicBool::new(false),
             settings: Published::new(settings),
             tls: SharedTls::default(),
             map: Published::new(map),
@@ -493,12 +501,6 @@ impl NodeView {
         let peak =
             self.peak_bytes.fetch_max(usage.allocated_bytes, Ordering::Relaxed).max(usage.allocated_bytes);
         (usage, peak)
-    }
-
-    /// Rewrites the configuration file with the settings in force.
-    pub fn rewrite_settings(&self) -> Result<(), carousel_settings::RewriteError> {
-        let settings = self.settings.load();
-        carousel_settings::rewrite_file(&settings).inspect(|()| self.scope.note_rewrite(&settings))
     }
 }
 

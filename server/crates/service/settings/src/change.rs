@@ -4,7 +4,8 @@ use carousel_protocol::resp::Argv;
 use carousel_protocol::text::printable;
 
 use super::foreign::{self, ForeignSetting};
-use super::{SettingSpec, Settings, password, table};
+use super::scope::REQUIREPASS;
+use super::{PasswordDigest, SettingSpec, Settings, password, table};
 
 /// What a `CONFIG SET` asks for: names, as they were given, and values.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -94,6 +95,27 @@ impl Settings {
         all.filter(|(name, _)| Self::live_name(name).is_some())
             .map(|(name, value)| (name.into(), value))
             .collect()
+    }
+
+    /// The value of one such setting, in the form in which it is stored.
+    pub fn stored_value(&self, name: &str) -> Option<String> {
+        Some(match Target::find(name)? {
+            Target::Own(spec) if spec.name == REQUIREPASS => PasswordDigest::encode(self.password.as_ref()),
+            Target::Own(spec) => spec.get(self),
+            Target::Foreign(setting) => setting.value(self).into(),
+        })
+    }
+
+    /// Puts a stored value in force.
+    ///
+    /// # Errors
+    /// As [`Self::set_live`].
+    pub fn set_stored(&mut self, name: &str, value: &str) -> Result<(), String> {
+        if name == REQUIREPASS {
+            self.password = PasswordDigest::decode(value);
+            return Ok(());
+        }
+        self.set_live(name, value).map(drop)
     }
 
     /// Changes one such setting. Returns its value as `CONFIG GET` shows it.

@@ -8,10 +8,12 @@
 
 mod announce;
 mod change;
+pub mod checked_file;
 mod client_memory;
 pub mod foreign;
 mod host;
 mod inputs;
+pub mod lasting;
 mod line;
 mod load;
 mod modules;
@@ -53,7 +55,7 @@ pub use host::HostPort;
 pub use inputs::Inputs;
 pub use load::{Invocation, Loaded, SettingsError, help, invoke, invoke_with, version};
 pub use output_limits::{OutputLimit, OutputLimits};
-pub use password::{hide_passwords, password_bytes};
+pub use password::{PasswordDigest, hide_passwords, password_bytes, to_text as password_text};
 pub use percentiles::Percentiles;
 pub use renames::{Renames, Resolved};
 pub use rewrite::{RewriteError, rewrite_file};
@@ -116,7 +118,7 @@ with_blank! {
         pub appendfsync: AppendFsync = AppendFsync::No,
         /// What becomes of commands on keys of several slots.
         pub cross_slot: CrossSlot = CrossSlot::Auto,
-        /// What operators' commands cover. Only the value that a cluster has stored takes effect.
+        /// What the commands for monitoring cover. A lone node ignores it.
         pub server_scope: ServerScope = ServerScope::Node,
         /// When checkpoints are taken for their own sake, as written; see [`Self::save_points`].
         pub save: Vec<String>,
@@ -134,8 +136,12 @@ with_blank! {
         pub log_retention_bytes: u64,
         /// `feed-backlog`.
         pub feed_backlog_bytes: u64,
-        /// Password of the default user; empty for none.
+        /// The text of a password of the user `default`. It is empty if the node knows none, and decides no login.
         pub requirepass: String,
+        /// The `requirepass` in force.
+        pub password: Option<PasswordDigest>,
+        /// The `requirepass` of the node's file or flags. It is in force whenever the node would otherwise need no password.
+        pub line_password: Option<PasswordDigest>,
         /// The `user` lines, each without that word.
         pub users: Vec<Vec<String>>,
         /// Path of a file with users, absolute once loaded; empty for none.
@@ -412,11 +418,16 @@ impl Settings {
 
     /// Must a client from `ip` be turned away with [`DENIED`]?
     pub fn denies(&self, ip: IpAddr) -> bool {
-        self.protected_mode && self.requirepass.is_empty() && !ip.to_canonical().is_loopback()
+        self.protected_mode && !self.has_password() && !ip.to_canonical().is_loopback()
     }
 
-    /// The password that a client must give, if any.
-    pub fn password(&self) -> Option<Vec<u8>> {
+    /// Whether the settings keep out clients without a password.
+    pub fn has_password(&self) -> bool {
+        self.password.is_some() || self.line_password.is_some()
+    }
+
+    /// The bytes of `requirepass`, unless that is empty.
+    pub fn password_text(&self) -> Option<Vec<u8>> {
         (!self.requirepass.is_empty()).then(|| password_bytes(&self.requirepass))
     }
 
@@ -733,9 +744,9 @@ mod tests {
         let near = "::ffff:127.0.0.1".parse().unwrap();
         let far = "10.0.0.9".parse().unwrap();
         assert!(settings.denies(far) && !settings.denies(near));
-        settings.requirepass = "secret".into();
+        settings.set_live("requirepass", "secret").unwrap();
         assert!(!settings.denies(far));
-        settings.requirepass.clear();
+        settings.set_live("requirepass", "").unwrap();
         settings.protected_mode = false;
         assert!(!settings.denies(far));
     }

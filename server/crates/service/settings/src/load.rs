@@ -1,11 +1,13 @@
 //! Reading settings from arguments and files.
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use carousel_commands::{Case, glob_match};
 use carousel_protocol::text::{self, Quotes, find_odd_space};
 
+use super::lasting::Lines;
 use super::users::{is_public, shown_line};
 use super::values::{NOT_AN_INTEGER, NOT_MEMORY};
 use super::{Inputs, Kind, Settings, TABLE, foreign, line, modules, password, renames, split_words, table};
@@ -27,6 +29,8 @@ pub enum Invocation {
 pub struct Loaded {
     /// The values.
     pub settings: Settings,
+    /// What the files and arguments say of the settings that can be stored.
+    pub lines: Lines,
     /// What the operator should know, one line each, to be logged once.
     pub warnings: Vec<String>,
     /// Whether the arguments and their files name no `dir`, and ask for neither a log nor save points.
@@ -126,14 +130,16 @@ fn read(
     let mut loader = Loader {
         settings: Settings::default(),
         warnings: Vec::new(),
-        names_save: false,
-        names_dir: false,
+        named: BTreeMap::new(),
+        is_in_main_file: false,
         inputs,
     };
     let mut rest = &args[..];
     if let Some(file) = rest.first().filter(|arg| !arg.starts_with('-')) {
         let path = absolute(Path::new(file))?;
+        loader.is_in_main_file = true;
         loader.file(&path, 0)?;
+        loader.is_in_main_file = false;
         loader.settings.config_file = Some(path);
         loader.settings.renames.end_file();
         rest = &rest[1..];
@@ -158,7 +164,7 @@ fn read(
     }
     loader.arguments(rest)?;
     loader.warnings.extend(foreign::warnings(&loader.settings));
-    if !loader.names_save {
+    if !loader.named.contains_key("save") {
         loader.settings.save = table::default_save(loader.settings.appendonly);
     }
     let fail = |reason| SettingsError { place: "settings".into(), reason };
@@ -173,9 +179,11 @@ fn read(
         }
     }
     loader.settings.dir = dir;
-    let Loader { settings, warnings, names_dir, .. } = loader;
-    let asks_for_no_storage = !names_dir && !settings.appendonly && settings.save.is_empty();
-    Ok(Invocation::Run(Box::new(Loaded { settings, warnings, asks_for_no_storage })))
+    let Loader { mut settings, warnings, named, .. } = loader;
+    settings.line_password.clone_from(&settings.password);
+    let lines = Lines::new(&settings, &named);
+    let asks_for_no_storage = !named.contains_key("dir") && !settings.appendonly && settings.save.is_empty();
+    Ok(Invocation::Run(Box::new(Loaded { settings, lines, warnings, asks_for_no_storage })))
 }
 
 fn absolute(path: &Path) -> Result<PathBuf, SettingsError> {
@@ -190,10 +198,9 @@ struct Loader<'a> {
     inputs: &'a mut Inputs,
     settings: Settings,
     warnings: Vec<String>,
-    /// `save` was given, be it to say that there are no points.
-    names_save: bool,
-    /// `dir` was given, even if with its default value.
-    names_dir: bool,
+    /// The settings that were given, even if with their default values, each with whether its last line is in the main file.
+    named: BTreeMap<&'static str, bool>,
+    is_in_main_file: bool,
 }
 
 impl Loader<'_> {
@@ -286,16 +293,17 @@ impl Loader<'_> {
         }
         let [target] = values else { return Err(fail("include takes one file".into())) };
         let path = absolute(Path::new(target))?;
+        let was_in_main_file = std::mem::take(&mut self.is_in_main_file);
         for path in self.inputs.matches(&path, || included(&path, &mut self.warnings)).map_err(fail)? {
             self.file(Path::new(&path), depth)?;
         }
+        self.is_in_main_file = was_in_main_file;
         Ok(())
     }
 
     fn directive(&mut self, name: &str, values: &[String]) -> Result<(), String> {
         if let Some(spec) = table::find(name) {
-            self.names_save |= spec.name == "save";
-            self.names_dir |= spec.name == "dir";
+            self.named.insert(spec.name, self.is_in_main_file);
             let value = match (&spec.kind, values) {
                 // As in Redis, several lines are several points, and an empty one takes them all away.
                 (Kind::Words { .. }, values)
@@ -332,6 +340,7 @@ impl Loader<'_> {
         let value = values.join(" ");
         let value = setting.read(&value)?;
         self.settings.foreign.insert(setting.name, value);
+        self.named.insert(setting.name, self.is_in_main_file);
         Ok(())
     }
 }
@@ -411,7 +420,7 @@ mod tests {
         std::fs::write(path, b"# caf\xe9\ntimeout 5\n").unwrap();
         assert_eq!(run(&[path]).unwrap().settings.timeout_s, 5);
         std::fs::write(path, b"timeout 5\nrequirepass caf\xe9\n").unwrap();
-        assert_eq!(run(&[path]).unwrap().settings.password().unwrap(), b"caf\xe9");
+        assert_eq!(run(&[path]).unwrap().settings.password_text().unwrap(), b"caf\xe9");
         std::fs::write(path, b"timeout 5\ndir caf\xe9\n").unwrap();
         assert_eq!(run(&[path]).unwrap_err(), format!("{path} line 2: 'dir caf\\xe9' is not in UTF-8"));
     }

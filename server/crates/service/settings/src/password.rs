@@ -3,7 +3,48 @@
 //! In a password's text, a byte that is not part of valid UTF-8 is one of the last 128 characters of Unicode, which are for
 //! private use. Those characters themselves are held byte by byte, so no two passwords have the same text.
 
+use std::fmt;
+
+use carousel_acl::password_hash;
+
 use super::foreign::is_secret;
+
+/// What nodes store of a password.
+#[derive(Clone, PartialEq, Eq)]
+pub struct PasswordDigest {
+    /// As a user has it.
+    pub hash: String,
+    /// With this, nodes prove to each other that they know the password. `ACL LIST` and backups show hashes, so it must not follow from one.
+    pub node_key: String,
+}
+
+impl PasswordDigest {
+    pub fn of(password: &[u8]) -> Self {
+        let node_key = password_hash(&[b"carousel node key\0", password].concat());
+        Self { hash: password_hash(password), node_key }
+    }
+
+    /// Of a setting's text. `None` if that is empty.
+    pub fn of_text(text: &str) -> Option<Self> {
+        (!text.is_empty()).then(|| Self::of(&password_bytes(text)))
+    }
+
+    /// The stored value of `requirepass`. It is empty for no password.
+    pub fn encode(digest: Option<&Self>) -> String {
+        digest.map(|digest| format!("{}:{}", digest.hash, digest.node_key)).unwrap_or_default()
+    }
+
+    pub(super) fn decode(stored: &str) -> Option<Self> {
+        let (hash, node_key) = stored.split_once(':')?;
+        Some(Self { hash: hash.into(), node_key: node_key.into() })
+    }
+}
+
+impl fmt::Debug for PasswordDigest {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("PasswordDigest(..)")
+    }
+}
 
 /// Plus a byte from 0x80 on, this is the character that stands for it.
 const BASE: u32 = 0x10_FF00;
@@ -42,7 +83,7 @@ pub(super) fn byte_of(c: char) -> Option<u8> {
 }
 
 /// The text that holds a password.
-pub(super) fn to_text(bytes: &[u8]) -> String {
+pub fn to_text(bytes: &[u8]) -> String {
     let stand_in = |byte: &u8| char::from_u32(BASE + u32::from(*byte)).expect("at most U+10FFFF");
     let mut text = String::new();
     for chunk in bytes.utf8_chunks() {

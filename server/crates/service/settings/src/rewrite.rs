@@ -6,6 +6,7 @@ use carousel_protocol::text::{self, lines};
 use carousel_wal::DiskStorage;
 use carousel_wal::storage::{Storage, replace_file_keeping_mode};
 
+use super::scope::REQUIREPASS;
 use super::words::quote_password;
 use super::{Kind, SettingSpec, Settings, TABLE, foreign, line, quote_word, renames, split_words, table};
 
@@ -70,6 +71,10 @@ fn rewrite(text: &[u8], settings: &Settings) -> Vec<u8> {
         let name = words_of(line).and_then(|words| words.into_iter().next());
         let replacement = match name.as_deref() {
             Some(name) => match (table::find(name), foreign::find(name)) {
+                // The node may merely lack the text of its cluster's password.
+                (Some(spec), _) if spec.name == REQUIREPASS && settings.requirepass.is_empty() => {
+                    Some(line.into())
+                }
                 (Some(spec), _) => written.insert(spec.name).then(|| directive(spec, settings).into()),
                 (None, None) if is_dropped_user(line, settings) => None,
                 (None, Some(setting)) => {
@@ -178,6 +183,11 @@ mod tests {
     fn a_comment_in_an_old_encoding_stays() {
         let text = b"# caf\xe9\ntimeout 5\n";
         assert_eq!(super::rewrite(text, &Settings::default()), b"# caf\xe9\ntimeout 0\n");
+    }
+
+    #[test]
+    fn a_password_is_not_erased() {
+        assert_eq!(rewrite("requirepass old\n", &Settings::default()), "requirepass old\n");
     }
 
     #[test]

@@ -1,27 +1,44 @@
-//! `server-scope`, and which settings a cluster can share under it.
+//! Which nodes a change of a setting reaches.
 
-use super::{Settings, SettingsChange, foreign, password};
+use super::{Settings, SettingsChange, foreign};
 
 pub const SERVER_SCOPE: &str = "server-scope";
 pub const COMPRESS_VALUES: &str = "compress-values";
 pub const LIST_COMPRESS_DEPTH: &str = "list-compress-depth";
-/// The settings on which it may depend that the data fits. They outlast a restart, and a cluster stores them.
-pub const COMPRESSION_SETTINGS: [&str; 2] = [COMPRESS_VALUES, LIST_COMPRESS_DEPTH];
 pub const APPENDFSYNC: &str = "appendfsync";
 pub const LOCAL_READS: &str = "local-reads";
 pub const REQUIREPASS: &str = "requirepass";
+pub const MAXMEMORY: &str = "maxmemory";
 
-/// Whether the config group may store this live setting for all nodes. The others are secrets, or describe one node's
-/// addresses and files.
-pub fn is_sharable(name: &str) -> bool {
-    const OWN_WORDS: [&str; 8] = ["port", "bind", "announce", "tls", "file", "zone", "rdma", "appendonly"];
-    !foreign::is_secret(name.as_bytes()) && !name.split('-').any(|word| OWN_WORDS.contains(&word))
+/// Which nodes a change of a live setting reaches.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Reach {
+    /// It describes one node's addresses, files or credentials. Only that node's file keeps it.
+    Node,
+    /// The cluster stores it. `CONFIG SET` on a port that stands for one node overrides it there, until a restart.
+    Cluster,
+    /// The cluster stores it, on whichever port it is changed.
+    Uniform,
 }
 
-impl Settings {
-    pub fn set_password(&mut self, bytes: &[u8]) {
-        self.requirepass = password::to_text(bytes);
+impl Reach {
+    /// `None` for a name that is no live setting's.
+    pub fn of(name: &str) -> Option<Self> {
+        const OWN_WORDS: [&str; 9] =
+            ["port", "bind", "announce", "endpoint", "tls", "file", "zone", "rdma", "appendonly"];
+        Some(match Settings::live_name(name)? {
+            REQUIREPASS | APPENDFSYNC | COMPRESS_VALUES | LIST_COMPRESS_DEPTH | LOCAL_READS
+            | SERVER_SCOPE => Self::Uniform,
+            name if foreign::is_secret(name.as_bytes()) => Self::Node,
+            name if name.split('-').any(|word| OWN_WORDS.contains(&word)) => Self::Node,
+            _ => Self::Cluster,
+        })
     }
+}
+
+/// Whether a change of this setting can be stored.
+pub fn is_storable(name: &str) -> bool {
+    Reach::of(name).is_some_and(|reach| reach != Reach::Node)
 }
 
 impl SettingsChange {
@@ -30,14 +47,9 @@ impl SettingsChange {
         self.0.iter().find(|(given, _)| Settings::live_name(given) == Some(name)).map(|(_, value)| &**value)
     }
 
-    /// The first of the [`COMPRESSION_SETTINGS`] that it names.
-    pub fn compression_setting(&self) -> Option<&'static str> {
-        COMPRESSION_SETTINGS.into_iter().find(|name| self.value_of(name).is_some())
-    }
-
-    /// Whether it has `server-scope cluster`.
-    pub fn widens_scope(&self) -> bool {
-        self.value_of(SERVER_SCOPE).is_some_and(|value| value.eq_ignore_ascii_case("cluster"))
+    /// The first of its settings that has this reach.
+    pub fn first_with(&self, reach: Reach) -> Option<&str> {
+        self.0.iter().map(|(name, _)| name.as_str()).find(|name| Reach::of(name) == Some(reach))
     }
 }
 

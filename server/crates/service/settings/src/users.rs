@@ -53,7 +53,7 @@ impl Settings {
     }
 
     fn is_only_requirepass(&self, user: &User) -> Result<bool, &'static str> {
-        let has_same_login = match self.password() {
+        let has_same_login = match self.password_text() {
             None => user.needs_no_password,
             Some(_) if user.needs_no_password => {
                 return Err(

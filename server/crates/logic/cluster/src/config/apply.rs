@@ -11,8 +11,8 @@ use carousel_protocol::{Epoch, Incarnation, NodeId, SlotId, SlotMap, SlotRun};
 use super::failover::{self, update_health};
 use super::map_edit::{MapEdit, outstanding};
 use super::{
-    ChangeOutcome, ClusterState, ConfigCommand, ConfigReply, Member, MemberSpec, MemberStatus, PlanState,
-    SlotChange, host_port, membership, migrate, quorums, shard_ports,
+    ChangeOutcome, ClusterSecret, ClusterState, ConfigCommand, ConfigReply, Member, MemberSpec, MemberStatus,
+    PlanState, SlotChange, host_port, membership, migrate, quorums, shard_ports,
 };
 use crate::limits::{REPLICAS_MAX, SHARDS_MAX};
 
@@ -124,6 +124,16 @@ pub fn apply(state: &mut ClusterState, command: &ConfigCommand) -> ConfigReply {
             state.change_settings(edits);
             ConfigReply::Applied { version: state.version }
         }),
+        ConfigCommand::TakeLines(node, edits) => check_created(state).map(|()| {
+            state.take_lines(*node, edits);
+            ConfigReply::Applied { version: state.version }
+        }),
+        ConfigCommand::SetSecret { expected, keys } => {
+            let secret = ClusterSecret { keys: keys.clone(), version: state.version };
+            check_created(state)
+                .and_then(|()| state.secret.replace(*expected, secret))
+                .map(|()| ConfigReply::Applied { version: state.version })
+        }
         ConfigCommand::ChangeDatabases(change) => check_created(state)
             .and_then(|()| state.change_databases(change, version_before))
             .map(|()| ConfigReply::Applied { version: state.version }),

@@ -15,6 +15,7 @@ mod membership;
 pub mod migrate;
 mod mode_change;
 mod quorums;
+mod secret;
 mod sentinel;
 mod settings;
 mod shard_ports;
@@ -41,8 +42,9 @@ pub use mode_change::{
     Transition,
 };
 pub use quorums::{QuorumChange, Quorums};
+pub use secret::{ClusterSecret, SecretKey};
 pub use sentinel::ServicePorts;
-pub use settings::{SettingEdits, StoredSetting};
+pub use settings::{LineEdit, SettingEdits, StoredSetting, TakenLine};
 pub use shard_ports::ShardPorts;
 pub use slot_table::{SlotRange, SlotTable};
 pub use state::{

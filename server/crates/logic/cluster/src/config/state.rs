@@ -88,6 +88,10 @@ pub struct ClusterState {
     pub former_ids: BTreeSet<NodeId>,
     /// The scripts that have left their slot after a write.
     pub wide_scripts: super::WideScripts,
+    /// By setting, the last edits of the nodes' files that have counted, oldest first.
+    pub taken_lines: BTreeMap<String, Vec<super::TakenLine>>,
+    /// The secret of the peer port, unless the members have `cluster-secret-file`.
+    pub secret: super::ClusterSecret,
 }
 
 /// What a node says of itself when it joins and whenever its process starts.
@@ -421,6 +425,15 @@ pub enum ConfigCommand {
     },
     /// Adds to [`ClusterState::wide_scripts`].
     AddWideScripts(Vec<u64>),
+    /// Stores those of a node's edited lines that the cluster has not taken yet. Replies [`ConfigReply::Applied`].
+    TakeLines(NodeId, Vec<super::LineEdit>),
+    /// Replaces [`ClusterState::secret`]. Replies [`ConfigReply::Applied`].
+    SetSecret {
+        /// The version of the secret that it replaces.
+        expected: u64,
+        /// The new keys.
+        keys: Vec<super::SecretKey>,
+    },
 }
 
 /// What applying a command answers to its proposer.

@@ -26,6 +26,9 @@ impl ClusterState {
     }
 
     pub(super) fn raise_peer_version(&mut self, version: u16) {
+        if let Some((name, stored)) = self.password_of_last_release().filter(|_| version > PEER_VERSION_MIN) {
+            self.settings.insert(name.into(), stored);
+        }
         self.raised_peer_version = Some(self.peer_version().max(version));
     }
 }

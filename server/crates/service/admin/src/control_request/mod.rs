@@ -6,7 +6,7 @@ mod locks;
 mod settings;
 
 pub use acl::AclRequest;
-use carousel_cluster::config::{IndexChange, SettingEdits, SlotRange, WantedModes};
+use carousel_cluster::config::{IndexChange, SlotRange, WantedModes};
 use carousel_cluster::controller::Event;
 use carousel_cluster::limits::{BANDWIDTH_MIN, REPLICAS_SETTING_MAX, WEIGHT_MAX};
 use carousel_protocol::SlotId;
@@ -19,13 +19,16 @@ use carousel_settings::SettingsChange;
 pub use function::FunctionRequest;
 use futures::channel::oneshot;
 pub use locks::{LockCursor, LocksRequest};
-pub use settings::parse_setting_edits;
+pub use settings::SettingsRequest;
 
 pub use crate::cluster::meet::JoinRequest;
 use crate::cluster::request::ClusterRequest;
 
 /// The entries of each list of `CAROUSEL TOP`.
 pub const TOP_COUNT_DEFAULT: usize = 10;
+
+/// The subcommand of `CAROUSEL` with which nodes call each other. It needs no login, because it carries its own proof.
+pub const NODE_CALL: &str = "NODECALL";
 
 /// A message to the control thread.
 pub enum ToControl {
@@ -135,7 +138,11 @@ pub enum ControlRequest {
         dry_run: bool,
     },
     /// `CAROUSEL SETTINGS [SET name value... | UNSET name...]`
-    Settings(SettingEdits),
+    Settings(SettingsRequest),
+    /// `CAROUSEL ROTATESECRET`
+    RotateSecret,
+    /// `CAROUSEL NODECALL [call]`: a challenge, or a request that another node has signed with the password.
+    NodeCall(Option<String>),
     /// `CAROUSEL DATABASE [STANDALONE | SHARDED | SHARD number... [ONLY | EXCEPT count prefix...] | UNSHARD number[:slot]...] [EVICT] [DRYRUN]`
     Databases {
         /// Which of their keys are to be spread.
@@ -190,9 +197,9 @@ pub enum ControlRequest {
     Cluster(ClusterRequest),
     /// `SAVE`, `BGSAVE`, `BGREWRITEAOF`
     Save(SaveRequest),
-    /// `CONFIG SET` of what takes more than new values
+    /// `CONFIG SET` on a port that stands for this node, of what takes more than new values
     Configure(SettingsChange),
-    /// `CONFIG SET` for all nodes.
+    /// `CONFIG SET` on a port that stands for one server.
     ConfigureCluster(SettingsChange),
     /// `CONFIG REWRITE` on all nodes.
     RewriteEverywhere,
@@ -367,7 +374,9 @@ impl ControlRequest {
                 }
             }
             [address] if is(sub, "ADDNODE") => Ok(Self::AddNode(address.clone())),
-            _ if is(sub, "SETTINGS") => parse_setting_edits(&rest).map(Self::Settings),
+            _ if is(sub, "SETTINGS") => SettingsRequest::parse(argv).map(Self::Settings),
+            [] if is(sub, "ROTATESECRET") => Ok(Self::RotateSecret),
+            [] | [_] if is(sub, NODE_CALL) => Ok(Self::NodeCall(rest.first().cloned())),
             _ if is(sub, "DATABASE")
                 && let Some(request) = parse_databases(&rest)? =>
             {

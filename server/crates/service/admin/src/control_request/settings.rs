@@ -1,68 +1,85 @@
-//! `CAROUSEL SETTINGS`: the settings that the config group stores for all nodes.
+//! `CAROUSEL SETTINGS`: the changes of settings that outlive a restart.
 
-use carousel_cluster::config::SettingEdits;
-use carousel_settings::Settings;
-use carousel_settings::scope::{
-    COMPRESS_VALUES, LIST_COMPRESS_DEPTH, LOCAL_READS, SERVER_SCOPE, is_sharable,
-};
+use carousel_protocol::resp::Argv;
+use carousel_protocol::text::printable;
+use carousel_settings::scope::{Reach, is_storable};
+use carousel_settings::{Settings, SettingsChange};
 
-/// Reads the arguments: none, `SET name value...` or `UNSET name...`.
-///
-/// # Errors
-/// The text of an error reply.
-pub fn parse_setting_edits(words: &[impl AsRef<str>]) -> Result<SettingEdits, String> {
-    let Some((verb, rest)) = words.split_first() else { return Ok(SettingEdits::new()) };
-    let step = match verb.as_ref().to_ascii_uppercase().as_str() {
-        "SET" if !rest.is_empty() && rest.len().is_multiple_of(2) => 2,
-        "UNSET" if !rest.is_empty() => 1,
-        _ => return Err("ERR syntax error".into()),
-    };
-    let mut settings = Settings::default();
-    let edit = |words: &[_]| {
-        let given = AsRef::<str>::as_ref(&words[0]);
-        let name = Settings::live_name(given).filter(|name| is_sharable(name));
-        let name = name.ok_or_else(|| format!("ERR '{given}' is not a cluster-wide setting"))?;
-        if name == SERVER_SCOPE {
-            return Err(
-                "ERR change server-scope with 'cluster-admin config set server-scope node|cluster'".into()
-            );
+/// What `CAROUSEL SETTINGS` asks for.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum SettingsRequest {
+    /// No arguments.
+    List,
+    /// `SET name value...`
+    Set(SettingsChange),
+    /// `UNSET name...`, with the present names.
+    Unset(Vec<String>),
+}
+
+impl SettingsRequest {
+    /// # Errors
+    /// The text of an error reply.
+    pub(super) fn parse(argv: Argv<'_>) -> Result<Self, String> {
+        let is = |verb: &str| argv.len() > 3 && argv.get(2).eq_ignore_ascii_case(verb.as_bytes());
+        if argv.len() == 2 {
+            Ok(Self::List)
+        } else if is("SET") && !argv.len().is_multiple_of(2) {
+            let change = SettingsChange::read(argv.skip(1))?;
+            match change.0.iter().find(|(name, _)| !is_storable(name)) {
+                Some((name, _)) => Err(format!("ERR '{name}' is not a cluster-wide setting")),
+                None => Ok(Self::Set(change)),
+            }
+        } else if is("UNSET") {
+            argv.skip(3).iter().map(name_to_unset).collect::<Result<_, _>>().map(Self::Unset)
+        } else {
+            Err("ERR syntax error".into())
         }
-        if [COMPRESS_VALUES, LOCAL_READS].contains(&name) && words.len() == 1 {
-            return Err(format!("ERR {name} cannot be unset. To turn it off, set it to no"));
+    }
+}
+
+fn name_to_unset(given: &[u8]) -> Result<String, String> {
+    match Settings::live_name(&String::from_utf8_lossy(given)) {
+        None => Err(format!("ERR '{}' is not a cluster-wide setting", printable(given))),
+        // Each node would go back to its own line.
+        Some(name)
+            if Reach::of(name) == Some(Reach::Uniform) && name != carousel_settings::scope::APPENDFSYNC =>
+        {
+            Err(format!("ERR {name} cannot be unset. Set it to another value instead"))
         }
-        if name == LIST_COMPRESS_DEPTH && words.len() == 1 {
-            return Err("ERR list-compress-depth cannot be unset. To turn it off, set it to 0".into());
-        }
-        let value =
-            words.get(1).map(|value| settings.set_live(name, AsRef::<str>::as_ref(value))).transpose();
-        Ok((name.to_owned(), value.map_err(|why| format!("ERR {name}: {why}"))?))
-    };
-    rest.chunks(step).map(edit).collect()
+        Some(name) => Ok(name.into()),
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use carousel_protocol::Database;
+    use carousel_shard::command::OwnedCommand;
+
     use super::*;
 
-    fn parse(line: &str) -> Result<SettingEdits, String> {
-        parse_setting_edits(&line.split_whitespace().collect::<Vec<_>>())
+    fn parse(line: &str) -> Result<SettingsRequest, String> {
+        let words: Vec<_> =
+            ["CAROUSEL", "SETTINGS"].into_iter().chain(line.split(' ')).map(str::as_bytes).collect();
+        SettingsRequest::parse(OwnedCommand::command(Database::MAIN, &words).argv())
     }
 
     #[test]
-    fn names_and_values_are_checked_and_stored_in_one_spelling() {
-        let set = parse("set HASH-MAX-ZIPLIST-ENTRIES 7 proto-max-bulk-len 2mb").unwrap();
-        let expected = [("hash-max-listpack-entries", "7"), ("proto-max-bulk-len", "2097152")];
-        assert_eq!(set, expected.map(|(name, value)| (name.to_owned(), Some(value.to_owned()))).into());
-        assert_eq!(parse("UNSET busy-timeout"), Ok([("busy-timeout".into(), None)].into()));
+    fn only_settings_that_can_be_stored_are_taken() {
+        assert_eq!(
+            parse("set timeout 7"),
+            Ok(SettingsRequest::Set(SettingsChange(vec![("timeout".into(), "7".into())])))
+        );
+        assert_eq!(
+            parse("UNSET LUA-TIME-LIMIT"),
+            Ok(SettingsRequest::Unset(vec!["busy-reply-threshold".into()]))
+        );
         for line in [
             "SET",
             "SET busy-timeout",
-            "SET requirepass x",
-            "SET busy-timeout soon",
+            "SET port 1",
             "UNSET lfu-x",
             "UNSET compress-values",
-            "UNSET local-reads",
-            "UNSET list-compress-depth",
+            "UNSET requirepass",
             "GET x",
         ] {
             assert!(parse(line).is_err(), "{line}");

@@ -8,8 +8,6 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use carousel_cluster::config::{ClusterState, SettingEdits};
-use carousel_cluster::controller::incarnation_of;
 use carousel_node::{NodeView, free_memory_bytes};
 use carousel_runtime::cadence::next_tick;
 use carousel_settings::Settings;
@@ -17,10 +15,8 @@ use carousel_settings::scope::{COMPRESS_VALUES, LIST_COMPRESS_DEPTH};
 
 use crate::catalog::error::ConfigureError;
 use crate::error::RequestError;
-use crate::run::Control;
 use crate::startup::notes::Note;
 
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const MIB: u64 = 1 << 20;
 
@@ -162,37 +158,6 @@ fn room_to_expand(view: &NodeView, maxmemory: u64) -> Result<(), ConfigureError>
         });
     }
     Ok(())
-}
-
-/// This node's settings of compression that are on, and of which the cluster has stored no value.
-fn proposals(settings: &Settings, state: &ClusterState) -> SettingEdits {
-    let mut edits = SettingEdits::new();
-    if settings.compress_values {
-        edits.insert(COMPRESS_VALUES.into(), Some("yes".into()));
-    }
-    if let depth @ 1.. = settings.packing.list_compress_depth {
-        edits.insert(LIST_COMPRESS_DEPTH.into(), Some(depth.to_string()));
-    }
-    edits.retain(|name, _| !state.settings.contains_key(name));
-    edits
-}
-
-impl Control {
-    /// Proposes this node's settings of compression to a cluster that has stored no values.
-    pub(crate) async fn propose_compression(self: Arc<Self>) {
-        let mut states = self.group.state();
-        loop {
-            let state = states.borrow_and_update().clone();
-            let is_member = incarnation_of(&state, self.me, self.process).is_some();
-            let edits = proposals(&self.view.settings(), &state);
-            let is_due = is_member && !edits.is_empty();
-            if is_due && Box::pin(self.store_settings(edits)).await.is_err() {
-                tokio::time::sleep(RETRY_PAUSE).await;
-            } else if states.changed().await.is_err() {
-                return;
-            }
-        }
-    }
 }
 
 #[cfg(test)]

@@ -132,7 +132,7 @@ impl Control {
     async fn load_secret(&self, after: &Settings) -> Result<Option<Secret>, ConfigureError> {
         let first = after.cluster_secret_file.clone();
         let second = after.cluster_second_secret_file.clone();
-        if first.is_empty() != self.group.dialer().guard().secret().is_none() {
+        if first.is_empty() == self.group.dialer().guard().has_file() {
             return Err(ConfigureError::SecretAddedOrRemoved);
         }
         let loaded = tokio::task::spawn_blocking(move || Secret::from_settings(&first, &second)).await;
@@ -140,7 +140,7 @@ impl Control {
     }
 
     /// The node is part of a cluster, or its data is.
-    fn is_member(&self) -> bool {
+    pub(crate) fn is_member(&self) -> bool {
         self.was_member || self.group.state().borrow().members.contains_key(&self.me)
     }
 

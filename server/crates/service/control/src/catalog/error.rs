@@ -112,16 +112,11 @@ impl From<Obstacle> for crate::error::RequestError {
     }
 }
 
-/// Why `CONFIG SET` has failed. The first four are in Redis' words, which clients know.
+/// Why `CONFIG SET` has failed. Those that begin with a capital letter are in Redis' words, which clients know.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ConfigureError {
-    #[error(
-        "each node has its own value, and server-scope is cluster. Use 'cluster-admin config set {name} VALUE' for all nodes. \
-         For one node, send CLIENT FORWARD CLUSTER first, on its client port"
-    )]
-    PerNode { name: String },
-    #[error("the nodes differ in requirepass. First run 'cluster-admin config set requirepass PASSWORD'")]
-    PasswordsDiffer,
+    #[error("the cluster is being upgraded. Try again when all its nodes run this version")]
+    Upgrading,
     #[error(
         "without compression, the data would take {full_mib} MiB at the next start, and the node has {room_mib} MiB for it. First raise \
          maxmemory, or delete keys"

@@ -2,11 +2,9 @@
 //!
 //! Safety does not depend on the nodes' agreement. A primary waits for the leases that it has granted, whatever the setting says by then.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use carousel_cluster::config::{ClusterState, SettingEdits};
-use carousel_cluster::controller::incarnation_of;
 use carousel_node::limits::TICK;
 use carousel_settings::scope::LOCAL_READS;
 use carousel_shard::read_lease::{LEASE_NS_MAX, with_drift_ns};
@@ -15,7 +13,6 @@ use tokio::time::{sleep, timeout};
 use crate::run::Control;
 use crate::tasks::join_all;
 
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// A stop goes on without a shard that takes longer. Its leases then run out.
 const SHARD_PATIENCE: Duration = Duration::from_secs(1);
 
@@ -31,23 +28,6 @@ pub(super) async fn outlast_leases() {
 }
 
 impl Control {
-    /// Proposes this node's `local-reads yes` to a cluster that has stored no value.
-    pub(crate) async fn propose_local_reads(self: Arc<Self>) {
-        let mut states = self.group.state();
-        loop {
-            let state = states.borrow_and_update().clone();
-            let is_due = self.view.settings().local_reads
-                && !state.settings.contains_key(LOCAL_READS)
-                && incarnation_of(&state, self.me, self.process).is_some();
-            let edits = SettingEdits::from([(LOCAL_READS.into(), Some("yes".into()))]);
-            if is_due && Box::pin(self.store_settings(edits)).await.is_err() {
-                sleep(RETRY_PAUSE).await;
-            } else if states.changed().await.is_err() {
-                return;
-            }
-        }
-    }
-
     /// Makes the shards give their read leases back and ask for none, or lets them ask again.
     pub(crate) async fn tell_shards_of_stop(&self, is_stopping: bool) {
         let told =

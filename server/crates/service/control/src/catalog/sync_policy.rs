@@ -1,6 +1,6 @@
 //! `appendfsync`, of which a cluster has one value.
 //!
-//! That is the value which `CONFIG SET` has stored. Without one, it is the strictest of the members' own values. A member stores its own
+//! That is the value which its last change has stored. Without one, it is the strictest of the members' own values. A member stores its own
 //! under a name with its id, unless that is the default. So no file weakens what another member's file asks for.
 
 use std::sync::Arc;
@@ -12,14 +12,17 @@ use carousel_protocol::NodeId;
 use carousel_settings::AppendFsync;
 use carousel_settings::scope::APPENDFSYNC;
 
-use crate::catalog::cluster_settings::name_for_node;
+use crate::catalog::settings::name_for_node;
 use crate::run::Control;
 
 const STRICTEST_FIRST: [AppendFsync; 3] = [AppendFsync::Always, AppendFsync::EverySec, AppendFsync::No];
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 fn stored(state: &ClusterState, name: &str) -> Option<AppendFsync> {
-    let value = &state.settings.get(name)?.value;
+    named(&state.settings.get(name)?.value)
+}
+
+fn named(value: &str) -> Option<AppendFsync> {
     STRICTEST_FIRST.into_iter().find(|policy| policy.name().eq_ignore_ascii_case(value))
 }
 
@@ -45,7 +48,7 @@ impl Control {
             state.is_upgraded() && incarnation_of(state, self.me, self.process).is_some()
         };
         let Ok(state) = states.wait_for(is_ready).await.map(|state| state.clone()) else { return };
-        let own = self.settings.own_sync_policy(&self.view);
+        let own = named(&self.view.lasting().own_value(APPENDFSYNC)).unwrap_or(AppendFsync::Always);
         if own == own_policy_of(&state, self.me) {
             return;
         }

@@ -1,7 +1,8 @@
-//! How this node connects and logs in to another node's client port.
+//! How this node connects to another node's client port, and what it can prove there.
 
 use std::sync::Arc;
 
+use carousel_peer::secret::Key;
 use carousel_protocol::resp::encode_request;
 use carousel_settings::{Settings, password_bytes};
 use carousel_tls::{ControlStream, TlsConfig};
@@ -9,6 +10,7 @@ use tokio::net::TcpStream;
 
 use crate::membership::address::resolve;
 use crate::membership::error::CallError;
+use crate::membership::signed::credentials;
 use crate::run::Control;
 
 /// This node's passwords and certificates.
@@ -16,11 +18,20 @@ use crate::run::Control;
 pub(crate) struct Access {
     pub(crate) settings: Arc<Settings>,
     pub(crate) tls: Arc<TlsConfig>,
+    /// What it signs calls with, in the order in which it tries them.
+    pub(crate) keys: Vec<Key>,
+    /// Its cluster may still have nodes of the last release, which understand only `AUTH`.
+    pub(crate) is_upgrading: bool,
 }
 
 impl Control {
     pub(crate) fn access(&self) -> Access {
-        Access { settings: self.view.settings(), tls: self.view.tls.load() }
+        Access {
+            settings: self.view.settings(),
+            tls: self.view.tls.load(),
+            keys: credentials(&self.view).into_iter().map(|credential| credential.key).collect(),
+            is_upgrading: self.cluster().is_ok_and(|state| !state.is_upgraded()),
+        }
     }
 }
 
@@ -37,22 +48,32 @@ impl Access {
         carousel_tls::connect(config, stream).await.map_err(|error| failed(carousel_tls::explain(&error)))
     }
 
-    /// The requests that log in, and their number. Either may fail, as long as the other succeeds.
-    pub(crate) fn login(&self) -> (Vec<u8>, usize) {
+    /// Whether the other node must prove anything.
+    pub(crate) fn has_password(&self) -> bool {
+        let settings = &self.settings;
+        settings.has_password() || !settings.requirepass.is_empty() || !settings.masterauth.is_empty()
+    }
+
+    /// The requests that log in at a node of the last release. Either may fail, as long as the other succeeds.
+    pub(crate) fn login(&self) -> Vec<Vec<u8>> {
         let settings = &self.settings;
         let mut requests = Vec::new();
-        let mut count = 0;
-        if let Some(password) = settings.password() {
-            encode_request(&mut requests, &[b"AUTH", &password]);
-            count += 1;
+        if let Some(password) = settings.password_text() {
+            requests.push(request(&[b"AUTH", &password]));
         }
         if !settings.masteruser.is_empty() {
-            encode_request(
-                &mut requests,
-                &[b"AUTH", &password_bytes(&settings.masteruser), &password_bytes(&settings.masterauth)],
-            );
-            count += 1;
+            requests.push(request(&[
+                b"AUTH",
+                &password_bytes(&settings.masteruser),
+                &password_bytes(&settings.masterauth),
+            ]));
         }
-        (requests, count)
+        requests
     }
+}
+
+pub(super) fn request(args: &[&[u8]]) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    encode_request(&mut bytes, args);
+    bytes
 }

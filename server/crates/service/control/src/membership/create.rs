@@ -24,10 +24,10 @@ use tokio::time::{Instant, timeout_at};
 use crate::catalog::error::DatabaseError;
 use crate::dispatch::PROPOSE_TIMEOUT;
 use crate::error::{RequestError, Result};
+use crate::membership::call::call_within;
 use crate::membership::error::{CallError, FoundingError, JoinError};
 use crate::membership::founder::{HeldRequests, highest_revision};
 use crate::membership::join::{DEFAULT_REPLICAS, Newcomer};
-use crate::membership::probe::call_within;
 use crate::membership::sizes::Fill;
 use crate::membership::sizes::Measurement;
 use crate::mode_change::survey::check_lone_node;
@@ -161,6 +161,9 @@ impl Control {
         }
         let state = self.cluster()?;
         let mut notes = notes(&state);
+        if let Err(why) = Box::pin(self.store_founding_values(nodes, mode)).await {
+            notes.push(format!("The cluster may not have stored the nodes' settings; 'config get' shows them. The cause: {}.", why.without_code()));
+        }
         if let Some(holder) = holder.filter(|_| nodes.len() > 1) {
             self.start_first_rebalance()
                 .await
@@ -236,8 +239,7 @@ impl Control {
             Mode::Standalone => (vec!["CAROUSEL", "CREATE", "STANDALONE"], FORWARD_STANDALONE_TIMEOUT),
         };
         words.extend(["REPLICAS", &replicas, "WRITE-QUORUM", &write]);
-        let words: Vec<_> =
-            words.into_iter().chain(addresses.iter().map(String::as_str)).map(str::as_bytes).collect();
+        words.extend(addresses.iter().map(String::as_str));
         let address = &holder.address;
         let access = self.access();
         let created = match call_within(address, &access, &words, timeout).await {

@@ -38,7 +38,8 @@ pub(crate) enum CallError {
     #[error("{address} is not a Carousel node of a compatible version: {why}")]
     Incompatible { address: String, why: String },
     #[error(
-        "{address} rejected the password. Set the same requirepass on all nodes, or set masteruser to a user with +carousel|addnode"
+        "{address} and this node have no password in common. Set the same requirepass on all nodes, or the same masterauth with a \
+         masteruser that has +carousel|addnode. A node of version 0.6 cannot prove a password: upgrade it, or run add-node there"
     )]
     Login { address: String },
     #[error("{address} is in protected mode: set requirepass, the same on all nodes, or protected-mode no")]
@@ -194,6 +195,17 @@ pub(crate) enum ReserveError {
     Gone,
     #[error("this node cannot note on disk that it joins a cluster: {error}")]
     Disk { error: io::Error },
+}
+
+/// Why a cluster has no secret of its own to rotate.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum SecretError {
+    #[error(
+        "this cluster takes its secret from cluster-secret-file. Change that file, with the help of cluster-second-secret-file"
+    )]
+    InFiles,
+    #[error("the cluster makes its secret once all its nodes are upgraded")]
+    Upgrading,
 }
 
 /// Why slots cannot be moved.

@@ -10,6 +10,7 @@ use carousel_cluster::config::{
     host_port,
 };
 use carousel_cluster::sized::NodeMemory;
+use carousel_peer::handshake::SecretMismatch;
 use carousel_peer::rpc::RpcError;
 use carousel_protocol::NodeId;
 use carousel_protocol::admin::{Added, MembersChanged, Plan};
@@ -21,9 +22,10 @@ use tokio::time::Instant;
 use crate::dispatch::PROPOSE_TIMEOUT;
 use crate::error::{RequestError, Result, without_code};
 use crate::membership::address::resolve;
+use crate::membership::call::call_within;
 use crate::membership::error::{CallError, JoinError};
 use crate::membership::moves::member_named;
-use crate::membership::probe::{Probe, call_within, has_joined, probe, release, reserve};
+use crate::membership::probe::{Probe, has_joined, probe, release, reserve};
 use crate::membership::reservation::RESERVATION;
 use crate::node_rpc::stats_here;
 use crate::report::databases::WithDatabases;
@@ -96,6 +98,7 @@ impl Control {
             claimed_slots: self.claimed_slots(),
             unclaimed_slots: self.unclaimed_slots(),
             is_removed: self.is_removed(),
+            settings: self.founding_values(),
         }
     }
 
@@ -163,6 +166,12 @@ impl Control {
         let peers = host_port(&spec.host, spec.peer_port);
         resolve(&peers).await.map_err(|why| JoinError::AnnouncedHost { address: address.into(), why })?;
         let Err(error) = self.group.ping(&peers, spec.id, PING_TIMEOUT).await else { return Ok(()) };
+        // The right node has answered, and gets the secret with its reservation.
+        if let PeerCallError::Rpc(RpcError::Secret { mismatch: SecretMismatch::MissingThere, .. }) = error
+            && !self.group.dialer().guard().has_file()
+        {
+            return Ok(());
+        }
         if let PeerCallError::Rpc(error @ (RpcError::Secret { .. } | RpcError::Tls { .. })) = error {
             return Err(JoinError::Handshake(error));
         }
@@ -183,10 +192,14 @@ impl Control {
         let begun = Instant::now();
         let empty = newcomers.iter().filter(|newcomer| !keeps_own_keys || newcomer.spec.id != self.me);
         let empty: Vec<_> = empty.map(|newcomer| newcomer.address.clone()).collect();
-        reserve(&empty, &self.access(), RESERVATION, self.process).await?;
+        let secret = self.secret_for_newcomers();
+        reserve(&empty, &self.access(), RESERVATION, self.process, &secret).await?;
         let mut outcome = Ok(());
         if keeps_own_keys {
             outcome = self.reserve(RESERVATION, self.process, true).await;
+            if outcome.is_ok() {
+                self.hold_secret_as_newcomer(secret).await;
+            }
         }
         if outcome.is_ok() && begun.elapsed() + PROPOSE_TIMEOUT >= RESERVATION {
             // This process stood still.
@@ -314,7 +327,7 @@ impl Control {
 
     async fn have_keys_set_aside(&self, address: &str) -> Result<()> {
         let access = self.access();
-        match call_within(address, &access, &[b"CAROUSEL", b"SETASIDE"], SET_ASIDE_TIMEOUT).await {
+        match call_within(address, &access, &["CAROUSEL", "SETASIDE"], SET_ASIDE_TIMEOUT).await {
             Ok(Reply::Error(text)) => {
                 Err(CallError::Refused { address: address.into(), why: without_code(&text).into() }.into())
             }

@@ -2,6 +2,7 @@
 
 pub(crate) mod access;
 pub mod address;
+mod call;
 pub(crate) mod cluster_tools;
 pub(crate) mod create;
 pub(crate) mod error;
@@ -16,5 +17,7 @@ pub(crate) mod probe;
 pub(crate) mod quorum;
 pub(crate) mod recover_config;
 pub(crate) mod reservation;
+pub(crate) mod secret;
 pub(crate) mod seeds;
+pub(crate) mod signed;
 pub(crate) mod sizes;

@@ -1,23 +1,24 @@
 //! Asking another node, by its client address, who it is.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use carousel_cluster::config::SlotRange;
+use carousel_cluster::config::{ClusterSecret, SlotRange};
 use carousel_node::limits::SHARDS_MAX;
-use carousel_protocol::resp::{Reply, encode_request, parse_reply};
-use carousel_tls::{NEEDS_TLS, explain};
+use carousel_protocol::NodeId;
+use carousel_protocol::resp::Reply;
+use carousel_tls::NEEDS_TLS;
 use serde::{Deserialize, Serialize};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::error::without_code;
 use crate::membership::access::Access;
+use crate::membership::call::{call_within, is_refusal_to_talk, send};
 use crate::membership::error::CallError;
+use crate::membership::signed::Call;
 use crate::tasks::join_all;
 
 /// How long a node may take to answer.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
-/// More than any answer; the longest lists the nodes of a new cluster.
-const REPLY_BYTES_MAX: usize = 1024 * 1024;
 
 /// What a node says of itself to those who may join it: the reply of `CAROUSEL PROBE`, as JSON.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -76,83 +77,17 @@ pub struct Probe {
     /// It has been removed from its cluster.
     #[serde(default)]
     pub(crate) is_removed: bool,
-}
-
-/// Sends one command to a node's client port and returns its reply; an `-ERR` reply is [`Reply::Error`].
-///
-/// # Errors
-/// What is wrong with that address.
-pub(crate) async fn call(address: &str, access: &Access, args: &[&[u8]]) -> Result<Reply, CallError> {
-    call_within(address, access, args, PROBE_TIMEOUT).await
-}
-
-/// As [`call`], for a command that may take this long.
-pub(crate) async fn call_within(
-    address: &str,
-    access: &Access,
-    args: &[&[u8]],
-    timeout: Duration,
-) -> Result<Reply, CallError> {
-    let use_tls = access.settings.calls_over_tls();
-    let call = async {
-        // The operator may have named a TLS port. Ask without a login, so that no password goes there in clear.
-        let is_tls_port = !use_tls
-            && access.tls.outgoing().is_ok()
-            && exchange(address, &Access::default(), false, &[b"PING"]).await?.as_error() == Some(NEEDS_TLS);
-        exchange(address, access, use_tls || is_tls_port, args).await
-    };
-    tokio::time::timeout(timeout, call).await.map_err(|_| {
-        let hint = if use_tls { " over TLS: check that this is its tls-port" } else { "" };
-        CallError::Timeout { address: address.into(), seconds: timeout.as_secs(), hint }
-    })?
-}
-
-async fn exchange(address: &str, access: &Access, use_tls: bool, args: &[&[u8]]) -> Result<Reply, CallError> {
-    let mut stream = access.connect(address, use_tls).await?;
-    let (mut request, mut skip) = access.login();
-    encode_request(&mut request, args);
-    let talk = |error: std::io::Error| match error.kind() {
-        // In TLS 1.3, a refusal of this node's certificate arrives after the handshake.
-        std::io::ErrorKind::InvalidData => CallError::Tls { address: address.into(), why: explain(&error) },
-        _ => CallError::Broken { address: address.into(), error },
-    };
-    stream.write_all(&request).await.map_err(talk)?;
-    stream.flush().await.map_err(talk)?;
-    let mut buffer = Vec::new();
-    let mut at = 0;
-    loop {
-        let parsed = parse_reply(&buffer[at..])
-            .map_err(|error| CallError::NotResp { address: address.into(), error })?;
-        if let Some((reply, used)) = parsed {
-            at += used;
-            // A node that turns us away says so once, whatever it was asked, and closes.
-            let turned_away = matches!(&reply, Reply::Error(text) if is_refusal_to_talk(text));
-            if skip == 0 || turned_away {
-                return Ok(reply);
-            }
-            skip -= 1;
-            continue;
-        }
-        if buffer.len() > REPLY_BYTES_MAX {
-            return Err(CallError::Endless { address: address.into() });
-        }
-        if stream.read_buf(&mut buffer).await.map_err(talk)? == 0 {
-            return Err(CallError::Closed { address: address.into() });
-        }
-    }
-}
-
-/// What a node says to a connection that it does not take, before it closes it.
-fn is_refusal_to_talk(text: &str) -> bool {
-    text.starts_with("DENIED") || text.starts_with("ERR max number of clients") || text == NEEDS_TLS
+    /// The settings that it offers to a new cluster, by name.
+    #[serde(default)]
+    pub(crate) settings: BTreeMap<String, String>,
 }
 
 /// Asks the node at `address` who it is.
 ///
 /// # Errors
-/// As [`call`]; and where something else than Carousel answers.
+/// As [`call_within`]; and where something else than Carousel answers.
 pub(crate) async fn probe(address: &str, access: &Access) -> Result<Probe, CallError> {
-    match call(address, access, &[b"CAROUSEL", b"PROBE"]).await? {
+    match call_within(address, access, &["CAROUSEL", "PROBE"], PROBE_TIMEOUT).await? {
         Reply::Bulk(json) => {
             read_probe(&json).map_err(|why| CallError::Incompatible { address: address.into(), why })
         }
@@ -176,7 +111,7 @@ pub(crate) async fn probe(address: &str, access: &Access) -> Result<Probe, CallE
 /// Whether a node that has just been made a member knows that. It may then refuse the login that it accepted before,
 /// because it has taken the cluster's users.
 pub(crate) async fn has_joined(address: &str, access: &Access) -> bool {
-    match call(address, access, &[b"CAROUSEL", b"PROBE"]).await {
+    match call_within(address, access, &["CAROUSEL", "PROBE"], PROBE_TIMEOUT).await {
         Ok(Reply::Bulk(json)) => read_probe(&json).is_ok_and(|probe| probe.joined),
         Ok(Reply::Error(text)) => is_login_refused(&text),
         _ => false,
@@ -195,19 +130,20 @@ fn read_probe(json: &[u8]) -> Result<Probe, String> {
     Ok(probe)
 }
 
-/// Keeps clients out of nodes that are about to join, for `duration` at most, unless another `token` does already.
+/// Keeps clients out of nodes that are about to join, for `duration` at most, unless another `token` does already. They get the secret.
 ///
 /// # Errors
-/// As [`call`]; and where a node holds keys, is a member, or is being joined by another. Then all of them are as they
+/// As [`call_within`]; and where a node holds keys, is a member, or is being joined by another. Then all of them are as they
 /// were.
 pub(crate) async fn reserve(
     addresses: &[String],
     access: &Access,
     duration: Duration,
     token: u64,
+    secret: &ClusterSecret,
 ) -> Result<(), CallError> {
     for (i, address) in addresses.iter().enumerate() {
-        if let Err(why) = reserve_one(address, access, duration, token).await {
+        if let Err(why) = reserve_one(address, access, duration, token, secret.clone()).await {
             release(&addresses[..i], access, token).await;
             return Err(why);
         }
@@ -217,7 +153,9 @@ pub(crate) async fn reserve(
 
 /// Lets clients in again. A node that cannot be told so does it by itself when its time is over.
 pub(crate) async fn release(addresses: &[String], access: &Access, token: u64) {
-    let told = addresses.iter().map(|address| reserve_one(address, access, Duration::ZERO, token));
+    let told = addresses
+        .iter()
+        .map(|address| reserve_one(address, access, Duration::ZERO, token, ClusterSecret::default()));
     join_all(told).await;
 }
 
@@ -226,9 +164,11 @@ async fn reserve_one(
     access: &Access,
     duration: Duration,
     token: u64,
+    secret: ClusterSecret,
 ) -> Result<(), CallError> {
-    let (ms, token) = (duration.as_millis().to_string(), token.to_string());
-    match call(address, access, &[b"CAROUSEL", b"RESERVE", ms.as_bytes(), token.as_bytes()]).await? {
+    let words =
+        vec!["CAROUSEL".into(), "RESERVE".into(), duration.as_millis().to_string(), token.to_string()];
+    match send(address, access, Call::Command(words), secret, PROBE_TIMEOUT).await?.reply {
         Reply::Bulk(_) => Ok(()),
         Reply::Error(text) => {
             Err(CallError::Refused { address: address.into(), why: without_code(&text).into() })
@@ -237,8 +177,20 @@ async fn reserve_one(
     }
 }
 
+/// Gives a member that has been probed this node's secret, and returns that member's.
+pub(super) async fn share_secret(
+    address: &str,
+    access: &Access,
+    me: NodeId,
+    own: ClusterSecret,
+) -> Result<ClusterSecret, CallError> {
+    Ok(send(address, access, Call::ShareSecret(me), own, PROBE_TIMEOUT).await?.secret)
+}
+
 #[cfg(test)]
 mod tests {
+    use tokio::io::AsyncWriteExt as _;
+
     use super::*;
 
     #[tokio::test]
@@ -249,10 +201,7 @@ mod tests {
                 "is in protected mode: set requirepass, the same on all nodes, or protected-mode no",
             ),
             ("ERR max number of clients reached", "has reached maxclients. Raise it, or try again"),
-            (
-                "NOAUTH Authentication required.",
-                "rejected the password. Set the same requirepass on all nodes, or set masteruser to a user with +carousel|addnode",
-            ),
+            ("NOAUTH Authentication required.", "and this node have no password in common"),
             ("ERR unknown command", "is not a Carousel node: it answered 'ERR unknown command'"),
         ] {
             for password in ["", "secret"] {
@@ -270,7 +219,8 @@ mod tests {
                     stream
                 };
                 let (fault, _stream) = tokio::join!(probe(&address, &access), serve);
-                assert_eq!(fault.unwrap_err().to_string(), format!("{address} {why}"));
+                let fault = fault.unwrap_err().to_string();
+                assert!(fault.starts_with(&format!("{address} {why}")), "{fault}");
             }
         }
     }

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use carousel_cluster::config::ClusterSecret;
 use carousel_node::ToShard;
 use carousel_shard::{FOR_ANYBODY, Reservation};
 use tokio::time::Instant;
@@ -102,8 +103,11 @@ impl Control {
 
     /// A node that died while it waited to join waits once more: it may be a member by now.
     pub(crate) async fn reserve_again(self: &Arc<Self>) {
-        if self.was_member || !self.group.is_invited() {
+        if self.was_member {
             return;
+        }
+        if !self.group.is_invited() {
+            return self.hold_secret_as_newcomer(ClusterSecret::default()).await;
         }
         let has_keys = stats_here(&self.view, &self.shards).await.keys > 0;
         match self.reserve(RESERVATION, FOR_ANYBODY, has_keys).await {
@@ -118,8 +122,10 @@ impl Control {
                 tracing::warn!(
                     "this node was about to join a cluster when it stopped, and cannot continue: {why}"
                 );
-                if let Err(error) = self.group.uninvite().await {
-                    tracing::warn!("it is still open to other nodes: {error}");
+                match self.group.uninvite().await {
+                    Ok(true) => self.hold_secret_as_newcomer(ClusterSecret::default()).await,
+                    Ok(false) => {}
+                    Err(error) => tracing::warn!("it is still open to other nodes: {error}"),
                 }
             }
         }
@@ -130,7 +136,10 @@ impl Control {
         let mut reserved = self.reserved.lock().await;
         if reserved.is_some_and(|reserved| reserved.token == token) {
             match self.group.uninvite().await {
-                Ok(true) => self.release_shards(token).await,
+                Ok(true) => {
+                    self.hold_secret_as_newcomer(ClusterSecret::default()).await;
+                    self.release_shards(token).await;
+                }
                 // It has heard of the cluster, whose state will say the rest.
                 Ok(false) => {}
                 Err(error) => {

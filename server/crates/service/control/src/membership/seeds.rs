@@ -9,9 +9,10 @@ use carousel_settings::HostPort;
 
 use crate::error::without_code;
 use crate::membership::address::resolve;
+use crate::membership::call::call_within;
 use crate::membership::error::{CallError, JoinError};
 use crate::membership::join::USE_REPLACE;
-use crate::membership::probe::{Probe, call_within, probe};
+use crate::membership::probe::{Probe, probe};
 use crate::node_rpc::stats_here;
 use crate::run::Control;
 use crate::startup::identity::Exclusion;
@@ -85,9 +86,7 @@ impl Control {
                 Ok(other) if own_cluster.is_some() && own_cluster != other.cluster_id => {
                     Err(JoinError::SeedIsForeign { seed: seed.clone() })
                 }
-                Ok(other) if is_member => {
-                    self.find_member_at(&HostPort { port: other.peer_port, ..seed.clone() }).await
-                }
+                Ok(other) if is_member => self.find_member_by(&seed, &other).await,
                 Ok(_) => match self.ask_to_be_added(&seed).await {
                     Ok(()) => return Vec::new(),
                     Err(why) => Err(why),
@@ -118,7 +117,7 @@ impl Control {
     /// Asks a member to add this node to its cluster.
     pub(crate) async fn ask_to_be_added(&self, member: &HostPort) -> Result<(), JoinError> {
         let own = self.address_towards(member).await?.to_string();
-        let words = ["CAROUSEL", "ADDNODE", &own].map(str::as_bytes);
+        let words = ["CAROUSEL", "ADDNODE", &own];
         match call_within(&member.to_string(), &self.access(), &words, ADD_TIMEOUT).await? {
             Reply::Bulk(_) => {
                 tracing::info!(
@@ -135,6 +134,15 @@ impl Control {
             }
             other => Err(CallError::Unexpected { address: member.to_string(), other }.into()),
         }
+    }
+
+    /// As [`Self::find_member_at`], for a seed. A member that has moved is offered no secret, so it asks for one.
+    async fn find_member_by(&self, seed: &HostPort, probe: &Probe) -> Result<(), JoinError> {
+        let met = self.find_member_at(&HostPort { port: probe.peer_port, ..seed.clone() }).await;
+        if let (Err(_), Ok(member)) = (&met, probe.id.parse()) {
+            self.exchange_secrets(member, &seed.to_string()).await?;
+        }
+        met
     }
 
     /// Tells the config group that a member may listen at this peer address.

@@ -9,7 +9,6 @@ use carousel_cluster::config::ClusterState;
 use carousel_node::ShardSender;
 use carousel_node::clock::now;
 use carousel_protocol::NodeId;
-use carousel_protocol::admin::is_cluster_wide_setting;
 use carousel_protocol::feed::{Cut, Positions, Sources};
 use carousel_protocol::mode_change::CutWithLayout;
 use carousel_protocol::prefixes::DatabaseRules;
@@ -230,15 +229,35 @@ impl Control {
     }
 }
 
+/// Whether a setting is about how keys or failures are treated. The others may not suit another cluster's machines.
+fn is_in_backups(name: &str) -> bool {
+    const PREFIXES: [&str; 7] =
+        ["hash-max-", "set-max-", "zset-max-", "list-max-", "stream-node-", "hll-", "lfu-"];
+    const NAMES: [&str; 12] = [
+        "local-reads",
+        "compress-values",
+        "list-compress-depth",
+        "notify-keyspace-events",
+        "maxmemory-policy",
+        "keep-idle-time",
+        "proto-max-bulk-len",
+        "busy-timeout",
+        "sentinel-names",
+        "replica-repair-delay",
+        "cluster-require-full-coverage",
+        "search-default-dialect",
+    ];
+    NAMES.contains(&name) || PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+}
+
 fn cluster_wide_settings(settings: &Settings, state: &ClusterState) -> BTreeMap<String, String> {
     let defaults = Settings::default();
-    let specs = TABLE.iter().filter(|spec| is_cluster_wide_setting(spec.name.as_bytes()));
+    let specs = TABLE.iter().filter(|spec| is_in_backups(spec.name));
     let changed = specs.filter(|spec| spec.get(settings) != spec.get(&defaults));
-    // What `server-scope cluster` has stored besides may not suit another cluster's machines.
     let stored = state
         .settings
         .iter()
-        .filter(|(name, _)| is_cluster_wide_setting(name.as_bytes()))
+        .filter(|(name, _)| is_in_backups(name))
         .map(|(name, stored)| (name.clone(), stored.value.clone()));
     changed.map(|spec| (spec.name.to_owned(), spec.get(settings))).chain(stored).collect()
 }

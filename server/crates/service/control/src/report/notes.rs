@@ -119,13 +119,13 @@ impl Control {
         let open = stats.iter().filter(|(_, stats)| stats.peer_port_is_open).map(|(id, _)| *id);
         if let Some(open) = list(open.collect()) {
             notes.push(NoteCode::OpenPeerPort.saying(format!(
-                "The peer port of {open} is open beyond loopback without a secret: set cluster-secret-file on all nodes."
+                "The peer port of {open} is open beyond loopback without a secret. The cluster makes one once all its nodes are upgraded."
             )));
         }
         notes.extend(on_missing_copies(state));
         if let Some(without) = list(self.group.members_without_secret()) {
             notes.push(NoteCode::SecretNotEnforced.saying(format!(
-                "The cluster secret is not enforced yet, because {without} did not prove it: restart them with cluster-secret-file, or remove them."
+                "The cluster secret is not enforced yet, because {without} did not prove it: start them, with cluster-secret-file if the others have one, or remove them."
             )));
         }
         for (node, protocol) in self.group.outdated_members() {

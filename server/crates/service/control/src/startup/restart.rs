@@ -13,8 +13,8 @@ use std::sync::{LazyLock, OnceLock};
 
 use anyhow::{Context, anyhow};
 use carousel_peer::secret::Secret;
-use carousel_settings::scope::{REQUIREPASS, SERVER_SCOPE};
-use carousel_settings::{Inputs, Invocation, ServerScope, Settings, hide_passwords, invoke_with};
+use carousel_settings::scope::REQUIREPASS;
+use carousel_settings::{Inputs, Invocation, Settings, hide_passwords, invoke_with};
 
 use crate::platform;
 
@@ -50,6 +50,7 @@ impl Handover {
     fn invoke(&mut self) -> anyhow::Result<Invocation> {
         let mut invocation = invoke_with(ARGUMENTS.iter().skip(1), &mut self.inputs)?;
         if let Invocation::Run(loaded) = &mut invocation {
+            loaded.lines.is_repeated = !self.live_values.is_empty();
             let unchanged = loaded.settings.live_values();
             for (name, value) in self.live_values.iter().filter(|setting| !unchanged.contains(setting)) {
                 let applied = loaded.settings.set_live(name, value);
@@ -97,12 +98,8 @@ impl Restart {
         let mut handover = START.get().context("this process has not read its own settings")?.clone();
         if let Some(settings) = settings {
             handover.live_values = settings.live_values();
-            if settings.server_scope == ServerScope::Cluster {
-                // The node may merely lack the text of its cluster's password, and must not come back open.
-                handover.live_values.retain(|(name, value)| name != REQUIREPASS || !value.is_empty());
-                // A member gets the scope from its cluster again, and a removed node must not bring it to another.
-                handover.live_values.retain(|(name, _)| name != SERVER_SCOPE);
-            }
+            // The node's record has the password in force, of which this is at most the text.
+            handover.live_values.retain(|(name, _)| name != REQUIREPASS);
             check_named_files(settings)?;
         }
         handover.invoke()?;

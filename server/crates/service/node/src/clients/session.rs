@@ -127,7 +127,7 @@ impl Session {
             database: Database::MAIN,
             counts_as_use: true,
             forwards: false,
-            authenticated: settings.password().is_none(),
+            authenticated: !settings.has_password(),
             login: Login { version: 0, user: User::Unlimited, limits: None, is_open: true },
             closing: false,
             replies: Replies::On,

@@ -5,7 +5,7 @@ use carousel_tls::{AuthClients, CertificateUser};
 use crate::announce::{FORMER_REDIS_VERSION, REDIS_VERSION};
 use crate::host::parse_host;
 use crate::values::not_empty;
-use crate::{Kind, Percentiles};
+use crate::{Kind, PasswordDigest, Percentiles};
 
 macro_rules! number {
     ($kind:ident, $($field:ident).+, $min:expr, $max:expr) => {
@@ -78,6 +78,15 @@ macro_rules! password {
         }
     };
 }
+
+pub(super) const REQUIRED_PASSWORD: Kind = Kind::Text {
+    get: |settings| settings.requirepass.clone(),
+    set: |settings, text| {
+        settings.requirepass = text.into();
+        settings.password = PasswordDigest::of_text(text);
+        Ok(())
+    },
+};
 
 pub(super) const ANNOUNCED_HOST: Kind = Kind::Text {
     get: |settings| settings.cluster_announce_ip.clone(),

@@ -71,16 +71,15 @@ pub const TABLE: &[SettingSpec] = &[
         "When the log is synced to disk. `always` syncs before each acknowledgement, `everysec` within a \
          second, and `no` leaves it to the kernel. A crash of the process loses nothing in any mode. A \
          power loss loses up to a second of writes with `everysec`, and more with `no`. A cluster has one \
-         value: the one that `CONFIG SET` has stored, or else the strictest in its members' files.",
+         value: that of the last change, or else the strictest in its members' files.",
     ),
     live("cross-slot", "auto", choice!(cross_slot, CrossSlot)).doc(
         "Whether a command or transaction may use keys of several slots. `auto` allows it while the \
          cluster has one node. `strict` refuses it, as a larger cluster does.",
     ),
     live("server-scope", "node", choice!(server_scope, ServerScope)).doc(
-        "What `CONFIG SET`, `INFO`, `SLOWLOG`, `MONITOR` and similar commands cover in a standalone cluster \
-         and on the proxy port. With `cluster`, all nodes also share one `requirepass`. The cluster stores \
-         the value, and a lone node ignores it. See [server scope](../operate/server-scope.md).",
+        "What `INFO`, `SLOWLOG`, `MONITOR` and similar commands [cover](../operate/server-scope.md) in a standalone \
+         cluster and on the proxy port. A new standalone cluster gets `cluster`. A lone node ignores it.",
     ),
     live("save", "", words!(save, check_save)).unit("s changes").doc(
         "Schedule of checkpoints, as pairs of seconds and changes. `save 3600 1 300 100` takes one after \
@@ -118,8 +117,10 @@ pub const TABLE: &[SettingSpec] = &[
         "How much of its latest changes each shard keeps in memory while a backup, archive, standby or \
          change feed reads them. All shards together keep at most a sixteenth of `maxmemory`.",
     ),
-    live("requirepass", "", text!(requirepass))
-        .doc("Password of the user `default`. If it is empty, clients need none. Set the same on all nodes."),
+    live("requirepass", "", kinds::REQUIRED_PASSWORD).doc(
+        "[Password](../operate/password.md) of the user `default`. If it is empty, clients need none. A node must know it \
+         to join the cluster.",
+    ),
     fixed("aclfile", "", text!(aclfile)).doc(
         "A file with one line `user NAME RULE...` per user, relative to `dir`. `ACL LOAD` reads it and \
          `ACL SAVE` writes it. Without it, such lines may be among the settings.",
@@ -130,8 +131,8 @@ pub const TABLE: &[SettingSpec] = &[
         .unit("entries")
         .doc("The number of denials and failed logins that `ACL LOG` keeps."),
     live("masteruser", "", text!(masteruser)).doc(
-        "The user as which this node logs in to another while nodes join. It needs `CAROUSEL ADDNODE` and \
-         `CAROUSEL CREATE`. Empty: the node logs in as `default` with `requirepass`.",
+        "The user whose rights other nodes get here if they know `masterauth`. It needs `CAROUSEL ADDNODE` and \
+         `CAROUSEL CREATE`. Set it on all nodes if the user `default` lacks those rights.",
     ),
     live("masterauth", "", text!(masterauth)).doc("The password of `masteruser`."),
     live("tls-port", "0", port!(tls.port)).doc(
@@ -359,7 +360,7 @@ pub const TABLE: &[SettingSpec] = &[
     ),
     live("replica-repair-delay", "600", number!(Integer, replica_repair_delay_s, 0, i32::MAX)).unit("s").doc(
         "How long a node must be dead before its copies are rebuilt on other nodes. 0 means never. The \
-         config leader's value applies, so set the same on all nodes.",
+         config leader's value applies.",
     ),
     fixed("volume-may-detach", "no", yes_no!(volume_may_detach)).doc(
         "With `yes`, a crash counts as a power loss unless the file system shows that it has stayed mounted. \
@@ -402,7 +403,7 @@ pub const TABLE: &[SettingSpec] = &[
              `unknown-endpoint` gives only the port, so that the client keeps its host.",
         ),
     live("cluster-secret-file", "", text!(cluster_secret_file)).doc(
-        "File with a secret that all members share. Peers prove it to each other on every connection. \
+        "File with a [secret](../operate/secret.md) that all members share, instead of the one that the cluster makes. \
          Adding or removing it needs a restart.",
     ),
     live("cluster-second-secret-file", "", text!(cluster_second_secret_file)).doc(
@@ -520,7 +521,7 @@ pub const TABLE: &[SettingSpec] = &[
         ),
     live("search-default-dialect", "0", number!(Integer, search_default_dialect, 0, 4)).doc(
         "The [dialect](../develop/search.md#dialects) of a search query that names none. Redis' default is \
-         1. 0 means dialect 2, with a warning in the log about queries that dialect 1 reads differently.",
+         1. With 0, a query that dialects 1 and 2 read differently is refused.",
     ),
     live("slowlog-log-slower-than", "10000", number!(Signed, slowlog_log_slower_than, -1, i64::MAX))
         .unit("µs")

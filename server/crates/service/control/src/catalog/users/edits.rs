@@ -10,14 +10,20 @@ use sha2::{Digest as _, Sha256};
 /// Rules of one user. Each is compared with the others, on the thread that also renews leases.
 const RULES_MAX: usize = 5000;
 
-/// `ACL SETUSER`, received by the node `me`.
-pub(super) fn set_user(
-    users: &Users,
-    name: &str,
-    rules: &[Vec<u8>],
-    me: NodeId,
-    all_channels: bool,
-) -> Result<UserEdits, RuleError> {
+/// An `ACL SETUSER`.
+#[derive(Clone, Copy)]
+pub(super) struct SetUser<'a> {
+    pub(super) name: &'a str,
+    pub(super) rules: &'a [Vec<u8>],
+    /// The hash of a `requirepass` that the rules find among the user's passwords.
+    pub(super) requirepass: Option<&'a str>,
+    /// The node that has received it.
+    pub(super) me: NodeId,
+    pub(super) all_channels: bool,
+}
+
+pub(super) fn set_user(users: &Users, command: SetUser<'_>) -> Result<UserEdits, RuleError> {
+    let SetUser { name, rules, requirepass, me, all_channels } = command;
     if rules.len() > RULES_MAX {
         return Err(RuleError::TooMany(RULES_MAX));
     }
@@ -33,13 +39,26 @@ pub(super) fn set_user(
         None if name == DEFAULT_USER => User::initial_default(),
         None => User::new(all_channels),
     };
-    let rules = user.with_rules(rules.iter().map(Vec::as_slice), all_channels)?.describe();
+    let requirepass = requirepass.map(|hash| format!("#{hash}").into_bytes());
+    let rules = user.with_rules(requirepass.iter().chain(rules).map(Vec::as_slice), all_channels)?.describe();
     let count = |rules: &[u8]| rules.split(|byte| *byte == b' ').count();
     if count(&rules) > RULES_MAX.max(old.map_or(0, |old| count(&old.rules))) {
         return Err(RuleError::TooMany(RULES_MAX));
     }
     let new = StoredUser { last_request: Some((request, me)), ..stored(old, rules) };
     Ok([(name.to_owned(), Some(new))].into())
+}
+
+/// Takes all passwords from `default`, so that only `requirepass` logs in, or anybody if the user `is_open`.
+pub(super) fn drop_default_passwords(users: &Users, is_open: bool) -> Result<UserEdits, RuleError> {
+    let Some(old) = users.by_name.get(DEFAULT_USER) else { return Ok(UserEdits::new()) };
+    let user = User::from_stored(&old.rules)?;
+    if user.needs_no_password || !is_open && user.password_hashes.is_empty() {
+        return Ok(UserEdits::new());
+    }
+    let rule: &[u8] = if is_open { b"nopass" } else { b"resetpass" };
+    let rules = user.with_rules([rule], false)?.describe();
+    Ok([(DEFAULT_USER.to_owned(), Some(stored(Some(old), rules)))].into())
 }
 
 pub(super) fn delete<'a>(users: &Users, names: impl IntoIterator<Item = &'a String>) -> UserEdits {

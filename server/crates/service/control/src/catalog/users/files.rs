@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::io::{self, ErrorKind};
+use std::io;
 use std::path::{Path, PathBuf};
 
 use carousel_acl::file::{self, Definitions};
 use carousel_cluster::config::Users;
 use carousel_protocol::text;
-use carousel_settings::{Settings, SettingsError};
+use carousel_settings::{Settings, SettingsError, checked_file};
 use carousel_wal::DiskStorage;
 use carousel_wal::storage::replace_file;
 use serde::{Deserialize, Serialize};
@@ -19,7 +19,7 @@ const FILE: &str = "users";
 /// The users that a node had before it joined a cluster with other ones, in the format of `aclfile`.
 pub(super) const NOT_MERGED_FILE: &str = "users-not-merged";
 
-/// The content of the file `users`: MessagePack with field names, then its CRC-32C.
+/// The content of the file `users`.
 #[derive(Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Local {
@@ -30,24 +30,13 @@ pub(super) struct Local {
     pub(super) declared: Definitions,
     /// The users whose definitions the cluster did not take when this node joined.
     pub(super) not_added: BTreeSet<String>,
-    /// The cluster has `server-scope cluster`, so `users` overrides `requirepass`.
-    pub(super) has_cluster_scope: bool,
 }
 
 impl Local {
     /// Empty if there is no file.
     pub(super) fn read(dir: &Path) -> Result<Self, SettingsError> {
         let path = dir.join(FILE);
-        let read = match fs::read(&path) {
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Self::default()),
-            Err(error) => Err(error.to_string()),
-            Ok(bytes) => match bytes.split_last_chunk() {
-                Some((body, sum)) if checksum(body) == *sum => {
-                    rmp_serde::from_slice(body).map_err(|error| error.to_string())
-                }
-                _ => Err("the file is damaged".into()),
-            },
-        };
+        let read = checked_file::read(&path).map(Option::unwrap_or_default);
         read.map_err(|why| SettingsError {
             place: path.display().to_string(),
             reason: format!(
@@ -59,14 +48,8 @@ impl Local {
     }
 
     pub(super) async fn write(&self, dir: &Path) -> Result<(), StoreError> {
-        let mut bytes = rmp_serde::to_vec_named(self).expect("users can be encoded");
-        bytes.extend(checksum(&bytes));
-        replace(dir.join(FILE), bytes).await
+        replace(dir.join(FILE), checked_file::encode(self)).await
     }
-}
-
-fn checksum(bytes: &[u8]) -> [u8; 4] {
-    (crc_fast::checksum(crc_fast::CrcAlgorithm::Crc32Iscsi, bytes) as u32).to_le_bytes()
 }
 
 /// The users of `aclfile` if that is set, and otherwise those of the `user` lines.

@@ -20,10 +20,11 @@ use carousel_admin::control_request::acl::AclRequest;
 use carousel_cluster::config::{ClusterState, ConfigCommand, ConfigReply, UserChange, UserEdits, Users};
 use carousel_cluster::controller::incarnation_of;
 use carousel_node::NodeView;
-use carousel_node::scope::has_cluster_scope;
 use carousel_protocol::NodeId;
 use carousel_raft::ConfigGroup;
 use carousel_settings::SettingsError;
+use carousel_settings::lasting::Source;
+use carousel_settings::scope::REQUIREPASS;
 use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 
@@ -57,7 +58,7 @@ impl OnDisk {
         let settings = view.settings();
         let found = Self { local: Local::read(&settings.dir)?, declared: files::declared(&settings)? };
         let users = found.with_declared(found.local.users.clone());
-        view.publish_users_in_scope(&users, false, found.local.has_cluster_scope);
+        view.publish_users(&users, false);
         Ok(found)
     }
 
@@ -112,7 +113,6 @@ impl UserStore {
         was_member: bool,
     ) -> Result<Arc<Self>, SettingsError> {
         on_disk.local.is_copy = was_member && (on_disk.local.is_copy || on_disk.local.users.revision == 0);
-        on_disk.local.has_cluster_scope &= was_member;
         // A member without the file has started with `default` alone, like a lone node.
         let is_lone = AtomicBool::new(!on_disk.local.is_copy || on_disk.local.users.revision == 0);
         let changing = Default::default();
@@ -144,11 +144,7 @@ impl UserStore {
             users.revision = 0;
         }
         let has_joined = is_current && self.is_lone.swap(false, Ordering::Relaxed);
-        let is_cluster = if is_current { self.has_scope(&state, local) } else { local.has_cluster_scope };
-        self.view.publish_users_in_scope(&on_disk.with_declared(users), has_joined, is_cluster);
-        if incarnation_of(&state, self.me, self.process).is_some() {
-            self.view.warn_of_overridden_password();
-        }
+        self.view.publish_users(&on_disk.with_declared(users), has_joined);
     }
 
     /// Whether the node has users from its time as a lone node that no cluster has been offered.
@@ -157,8 +153,33 @@ impl UserStore {
         !local.is_copy && !local.users.by_name.is_empty()
     }
 
-    /// Answers with the number of deleted users for `DELUSER`, and otherwise with `OK`.
-    pub(crate) async fn answer(&self, request: AclRequest) -> Result<String, StoreError> {
+    /// Whether the node's files define the user `default`.
+    pub(crate) fn declares_default(&self) -> bool {
+        self.on_disk.lock().declared.contains_key(DEFAULT_USER)
+    }
+
+    /// See [`edits::drop_default_passwords`]. `counts` is asked once the cluster's state is current.
+    pub(crate) async fn drop_default_passwords(
+        &self,
+        is_open: bool,
+        counts: impl Fn() -> bool,
+    ) -> Result<(), StoreError> {
+        let _changing =
+            timeout(PROPOSE_TIMEOUT, self.changing.lock()).await.map_err(|_| StoreError::UsersBusy)?;
+        self.catch_up().await?;
+        let edit = |users: &Users| match counts() {
+            true => edits::drop_default_passwords(users, is_open).map_err(StoreError::Rule),
+            false => Ok(UserEdits::new()),
+        };
+        self.change(None, edit).await.map(drop)
+    }
+
+    /// Answers with the number of deleted users for `DELUSER`, and otherwise with `OK`. For `requirepass`, see [`edits::SetUser`].
+    pub(crate) async fn answer(
+        &self,
+        request: AclRequest,
+        requirepass: Option<&str>,
+    ) -> Result<String, StoreError> {
         let _changing =
             timeout(PROPOSE_TIMEOUT, self.changing.lock()).await.map_err(|_| StoreError::UsersBusy)?;
         let settings = self.view.settings();
@@ -169,8 +190,9 @@ impl UserStore {
         match request {
             AclRequest::SetUser(name, rules) => {
                 let all_channels = settings.new_users_have_all_channels();
-                let set = |users: &Users| edits::set_user(users, &name, &rules, self.me, all_channels);
-                self.change(None, |users| set(users).map_err(StoreError::Rule)).await?;
+                let command =
+                    edits::SetUser { name: &name, rules: &rules, requirepass, me: self.me, all_channels };
+                self.change(None, |users| edits::set_user(users, command).map_err(StoreError::Rule)).await?;
             }
             AclRequest::DeleteUsers(names) => {
                 return Ok(self.change(None, |users| Ok(edits::delete(users, &names))).await?.to_string());
@@ -180,10 +202,11 @@ impl UserStore {
                     files::declared(&settings).map_err(|error| StoreError::BadAclFile { error })?;
                 let replace = |users: &Users| {
                     let mut edits = edits::between(users, &edits::definitions(users), &declared);
-                    // A file without `default` must not remove `requirepass`.
-                    edits.retain(|name, new| {
-                        new.is_some() || name != DEFAULT_USER || !self.view.scope.is_cluster()
-                    });
+                    // A file without `default` must not remove the password that has replaced `requirepass`.
+                    let has_changed =
+                        matches!(self.view.lasting().source(REQUIREPASS), Source::Node | Source::Cluster);
+                    let is_replaced = has_changed && settings.password.is_none();
+                    edits.retain(|name, new| new.is_some() || name != DEFAULT_USER || !is_replaced);
                     Ok(edits)
                 };
                 self.change(None, replace).await?;
@@ -211,12 +234,6 @@ impl UserStore {
     fn is_current(&self, state: &ClusterState, local: &Local) -> bool {
         incarnation_of(state, self.me, self.process).is_some()
             || local.is_copy && state.cluster_id.is_some() && state.users.revision >= local.users.revision
-    }
-
-    /// Whether `server-scope` is `cluster`. After a crash, the state from the disk may lack its last entries, which the file has.
-    fn has_scope(&self, state: &ClusterState, local: &Local) -> bool {
-        let is_registered = incarnation_of(state, self.me, self.process).is_some();
-        has_cluster_scope(state) || !is_registered && local.has_cluster_scope
     }
 
     /// The users that a change starts from.
@@ -279,9 +296,7 @@ impl UserStore {
     /// Replaces the file. A node that has never had a user gets none.
     async fn save(&self, local: Local) -> Result<(), StoreError> {
         let old = self.on_disk.lock().local.clone();
-        let is_empty = |local: &Local| {
-            local.users.revision == 0 && local.declared.is_empty() && !local.has_cluster_scope
-        };
+        let is_empty = |local: &Local| local.users.revision == 0 && local.declared.is_empty();
         if local != old && !(is_empty(&local) && is_empty(&old)) {
             local.write(&self.view.settings().dir).await?;
         }
@@ -348,7 +363,6 @@ impl UserStore {
             local.not_added = self.merge(&local.users).await?;
         }
         let state = self.state();
-        local.has_cluster_scope = self.has_scope(&state, &local);
         self.save(Local { users: state.users.clone(), is_copy: true, ..local }).await?;
         self.store_declared().await
     }

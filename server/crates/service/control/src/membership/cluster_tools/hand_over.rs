@@ -16,8 +16,8 @@ use tokio::time::{Instant, interval_at, sleep, timeout};
 
 use super::member;
 use crate::error::{RequestError, Result};
+use crate::membership::call::call_within;
 use crate::membership::cluster_tools::error::ToolError;
-use crate::membership::probe::call_within;
 use crate::run::Control;
 use crate::tasks::{join_all, spawn};
 
@@ -78,7 +78,7 @@ impl Control {
                 let address = state.address_of(primary);
                 let number = slot.to_string();
                 let id = owner.to_string();
-                let words = ["CLUSTER", "SETSLOT", &number, "MIGRATING", &id].map(str::as_bytes);
+                let words = ["CLUSTER", "SETSLOT", &number, "MIGRATING", &id];
                 let refusal = match call_within(&address, &self.access(), &words, FORWARD_TIMEOUT).await {
                     Ok(Reply::Error(text)) => Some(RequestError::Reply(text)),
                     Ok(_) => None,

@@ -68,6 +68,17 @@ impl Target {
         self.connect_with(&self.connect_options()).await
     }
 
+    /// For a command that waits through outages.
+    ///
+    /// # Errors
+    /// Only if the node refuses the login, which no waiting mends.
+    pub async fn check_login(&self) -> Result<()> {
+        match self.connect().await {
+            Err(error) if matches!(Code::behind(&error), Code::WrongPass | Code::NoAuth) => Err(error),
+            _ => Ok(()),
+        }
+    }
+
     /// A client for one database of the node's whole cluster.
     ///
     /// # Errors

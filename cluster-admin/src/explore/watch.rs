@@ -60,7 +60,7 @@ pub struct WatchArgs {
 /// Prints until interrupted, or until the reader has gone.
 ///
 /// # Errors
-/// If the cluster cannot be reached at the start, or refuses the watch.
+/// If the cluster cannot be reached at the start, or refuses the watch or a later login.
 pub async fn run(target: &Target, args: &WatchArgs) -> Result<Verdict> {
     let client = target.cluster_client(args.database).await?;
     let scope = if args.prefix { Scope::prefix(&args.key) } else { Scope::key(&args.key) };
@@ -101,6 +101,7 @@ pub async fn run(target: &Target, args: &WatchArgs) -> Result<Verdict> {
                 text
             }
             Err(error @ ClientError::Deadline { .. }) if has_started => {
+                target.check_login().await?;
                 note(format!("cluster-admin: {error}; still trying"));
                 tokio::time::sleep(RETRY_PAUSE).await;
                 continue;

@@ -79,7 +79,10 @@ async fn live(target: &Target, count: usize) -> Result<Verdict> {
         tokio::time::sleep(INTERVAL).await;
         screen = match ask(target, count).await {
             Ok(top) => describe(&top, LIVE_KEY_CHARACTERS),
-            Err(error) => format!("{error:#}; trying again"),
+            Err(error) => {
+                target.check_login().await?;
+                format!("{error:#}; trying again")
+            }
         };
     }
     Ok(Verdict::Good)

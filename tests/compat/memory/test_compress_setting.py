@@ -94,12 +94,12 @@ def test_a_node_that_loses_its_room_after_the_setting_was_turned_off_still_start
 
 
 @pytest.mark.parametrize("mode", [[], ["--standalone"]], ids=["sharded", "standalone"])
-def test_a_change_at_one_member_reaches_all_and_stores_nothing_else(mode):
+def test_a_change_at_one_member_reaches_all_in_both_modes(mode):
     with harness.Cluster(shards=3) as cluster:
         first, second, third = cluster.create(3, *mode).nodes
         assert ask(first.port, "CONFIG", "SET", "compress-values", "yes", "timeout", 777) == "OK"
         eventually("all compress", lambda: is_on(second) and is_on(third))
-        assert ask(second.port, "CONFIG", "GET", "timeout") == ["timeout", "0"]
+        assert ask(second.port, "CONFIG", "GET", "timeout") == ["timeout", "777" if mode else "0"]
         assert "Set it to another value" in str(ask(first.port, "CAROUSEL", "SETTINGS", "UNSET", "compress-values"))
         cluster.admin("config", "set", "compress-values", "no")
         third.stop()

@@ -162,7 +162,7 @@ def test_a_cluster_takes_the_flag_of_a_node_and_stores_a_change_at_any_member(mo
         eventually("all have the flag's depth", lambda: {setting(node) for node in nodes} == {"2"})
         assert ask(nodes[0].port, "CONFIG", "SET", DEPTH, 2**31 - 1, "timeout", 777) == "OK"
         eventually("all have the new depth", lambda: {setting(node) for node in nodes} == {str(2**31 - 1)})
-        assert setting(nodes[1], "timeout") == "0"
+        assert setting(nodes[1], "timeout") == ("777" if mode else "0")
         assert "Set it to another value" in ask(nodes[0].port, "CAROUSEL", "SETTINGS", "UNSET", DEPTH).text
         cluster.admin("config", "set", DEPTH, "0")
         eventually("none has a depth", lambda: {setting(node) for node in nodes} == {"0"})

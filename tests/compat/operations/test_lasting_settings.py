@@ -123,7 +123,7 @@ def test_all_nodes_end_with_the_last_value_after_any_mix_of_changes_and_faults()
         for step in range(1, harness.size(9, 60)):
             node = dice.choice(cluster.nodes)
             other = dice.choice([other for other in cluster.nodes if other is not node])
-            event = dice.choice(["command", "command", "edit", "edit", "same edit", "same edit", "failover", "join", "lose"])
+            event = dice.choice(2 * ["command", "edit", "same edit"] + ["failover", "join", "lose"])
             if event == "command":
                 node.kill()
                 last = 1000 + step

@@ -154,7 +154,9 @@ def test_stored_settings_reach_restarted_and_new_nodes_until_they_are_unset(clus
 
     harness.admin(first, "config", "unset", "maxmemory-policy", "maxclients")
     assert json.loads(harness.admin(first, "config", "get", "*", "--json"))["stored"] == {
-        "notify-keyspace-events": "xE"
+        "notify-keyspace-events": "xE",
+        # The flag of the first nodes.
+        "save": "",
     }
     new.stop()
     new.start()

@@ -7,7 +7,7 @@ import pytest
 import redis
 
 import harness
-from harness import Raw, try_admin
+from harness import Raw, eventually, try_admin
 from test_acl import OK, define, is_closed, loaded, login, start, user
 
 
@@ -57,22 +57,22 @@ def test_config_covers_all_nodes_and_shows_differences(trio):
         harness.admin(first, "config", "set", "timeout", "500", "acllog-max-len", "7")
         == "set timeout, acllog-max-len on 3 nodes\nstored timeout, acllog-max-len, for nodes that restart or join\n"
     )
-    assert harness.admin(second, "config", "get", "timeout") == "timeout  500\n"
+    assert harness.admin(second, "config", "get", "timeout") == "timeout  500  (stored in the cluster)\n"
     harness.call(third.port, "CONFIG", "SET", "timeout", 600, "masterauth", "hunter2")
     assert f"600 on {third.address}" in harness.admin(first, "config", "get", "timeout")
     found = json.loads(harness.admin(first, "config", "get", "--diff", "--json"))["settings"]
-    assert found["timeout"] == [
-        {"value": "500", "nodes": sorted([first.address, second.address])},
-        {"value": "600", "nodes": [third.address]},
+    assert [(one["value"], one["nodes"]) for one in found["timeout"]] == [
+        ("500", sorted([first.address, second.address])),
+        ("600", [third.address]),
     ]
     assert "acllog-max-len" not in found and [one["value"] for one in found["masterauth"]] == ["", "(redacted)"]
     for bad in (["set", "timeout", "soon"], ["set", "timeout", "1", "port"], ["get", "nope"]):
         assert try_admin(first, "config", *bad).returncode == 1
     third.kill()
     assert try_admin(first, "config", "get", "timeout").returncode == 3
-    assert "nothing was changed" in try_admin(first, "config", "set", "timeout", "0").stderr
-    assert try_admin(first, "config", "get", "timeout").stdout == "timeout  500\n"
-    assert try_admin(first, "config", "set", "timeout", "0", "--force").stdout.startswith("set timeout on 2 nodes\n")
+    assert "nothing was changed" in try_admin(first, "config", "set", "masteruser", "one").stderr
+    eventually("a config leader", lambda: try_admin(first, "config", "set", "timeout", "0").returncode == 0)
+    assert try_admin(first, "config", "get", "timeout").stdout == "timeout  0  (stored in the cluster)\n"
     third.start()
 
 

@@ -158,7 +158,8 @@ def test_a_member_sends_no_password_to_what_answers_at_an_address(cluster):
                 connection.sendall(next(replies, b"+OK\r\n"))
 
     challenge = b'{"process":1,"number":1}'
-    for first_reply in b"-NOAUTH log in\r\n", b"-ERR unknown command\r\n", b"$%d\r\n%s\r\n" % (len(challenge), challenge):
+    bulk = b"$%d\r\n%s\r\n" % (len(challenge), challenge)
+    for first_reply in b"-NOAUTH log in\r\n", b"-ERR unknown command\r\n", bulk:
         with socket.create_server((harness.HOST, harness.free_port())) as listener:
             server = threading.Thread(target=pose, args=(listener, iter([first_reply])))
             server.start()

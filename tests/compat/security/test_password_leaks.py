@@ -74,3 +74,14 @@ def test_an_archive_whose_password_was_replaced_exits(tmp_path):
         other.start()
         assert program.child.wait(timeout=60) == 1
         assert "WRONGPASS" in program.output()
+
+
+def test_a_watch_whose_password_was_replaced_exits(tmp_path):
+    node = lone_with(tmp_path)
+    assert ask(node.port, "ACL", "SETUSER", "viewer", "on", ">old", "~*", "+@all") == "OK"
+    with Program(tmp_path, node, "watch", "key", "--user", "viewer", "--password", "old") as program:
+        program.says("snapshot")
+        assert ask(node.port, "ACL", "SETUSER", "viewer", "resetpass", ">new") == "OK"
+        assert ask(node.port, "CLIENT", "KILL", "USER", "viewer") > 0
+        assert program.child.wait(timeout=60) == 1
+        assert "WRONGPASS" in program.output()

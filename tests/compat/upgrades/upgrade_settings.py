@@ -1,4 +1,7 @@
-"""An upgrade changes no value in force and locks nobody out, also where the nodes differ. Run it with `.ci/long upgrade`."""
+"""An upgrade changes no value in force and locks nobody out, also where the nodes differ.
+
+Run it with `.ci/long upgrade`.
+"""
 
 import json
 
@@ -47,7 +50,8 @@ def test_every_node_keeps_its_values_and_passwords(scope, monkeypatch):
             node.answers = lambda node=node: str(ask(node.port, "AUTH", PASSWORDS[0])) == "OK"
             start(node, BEFORE)
         addresses = [node.address for node in cluster.nodes]
-        eventually("the cluster", lambda: old_admin(first, "create", "--standalone", "--server-scope", scope, *addresses))
+        create = ["create", "--standalone", "--server-scope", scope, *addresses]
+        eventually("the cluster", lambda: old_admin(first, *create))
         old_admin(first, "config", "set", "maxmemory-policy", "allkeys-lru")
         if scope == "cluster":
             # The files keep the old password.
@@ -62,7 +66,7 @@ def test_every_node_keeps_its_values_and_passwords(scope, monkeypatch):
 
         upgrade(cluster)
         for node, (old_values, old_logins) in zip(cluster.nodes, before, strict=True):
-            eventually("the password's text", lambda node=node: values_and_logins(node)[0]["requirepass"] in PASSWORDS, 10)
+            eventually("the text", lambda node=node: values_and_logins(node)[0]["requirepass"] in PASSWORDS, 10)
             values, logins = values_and_logins(node)
             assert logins == old_logins
             assert {name for name, value in old_values.items() if values.get(name) != value} <= NEW_DEFAULTS

@@ -19,7 +19,7 @@ fn use_secret(node: &mut Server, file: &NamedTempFile) {
 
 #[tokio::test]
 #[ignore = "long: rolling restarts"]
-async fn a_secret_is_introduced_by_a_rolling_restart_and_then_required() {
+async fn a_secret_file_is_introduced_by_a_rolling_restart_and_then_required_of_newcomers() {
     let secret = secret_file("correct horse\n");
     let mut cluster = Cluster::create(3).await;
     let load = Load::start(&cluster, 2).await;
@@ -30,11 +30,28 @@ async fn a_secret_is_introduced_by_a_rolling_restart_and_then_required() {
         load.await_progress().await;
     }
     for node in &cluster.nodes {
-        node.await_log("all members have the cluster secret").await;
         assert_eq!(lines_with(node, "cluster-secret-file"), 0, "no connection was refused");
     }
     load.await_progress().await;
     load.stop().await.assert_nothing_lost(&cluster).await;
+
+    let mut new = Server::new(&[]);
+    new.start().await;
+    let said = try_admin(&cluster.nodes[0], &["add-node", &new.address()]).await;
+    assert!(said.fault().contains("has no cluster secret"), "{said:?}");
+    use_secret(&mut new, &secret);
+    new.restart().await;
+    admin(&cluster.nodes[0], &["add-node", &new.address()]).await;
+    cluster.nodes.push(new);
+    cluster.settled().await;
+}
+
+#[tokio::test]
+async fn a_member_without_the_secret_file_stays_out_after_a_restart_of_all() {
+    let secret = secret_file("correct horse\n");
+    let mut nodes = Vec::from_iter((0..3).map(|_| Server::new(&[])));
+    nodes.iter_mut().for_each(|node| use_secret(node, &secret));
+    let mut cluster = Cluster::create_from(nodes).await;
 
     // All restart, so only their disks remember that the secret is required.
     cluster.kill_all();

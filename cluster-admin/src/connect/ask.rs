@@ -74,7 +74,7 @@ impl Target {
     /// Only if the node refuses the login, which no waiting mends.
     pub async fn check_login(&self) -> Result<()> {
         match self.connect().await {
-            Err(error) if matches!(Code::behind(&error), Code::WrongPass | Code::NoAuth) => Err(error),
+            Err(error) if Code::behind(&error).is_refused_login() => Err(error),
             _ => Ok(()),
         }
     }

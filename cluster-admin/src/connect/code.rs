@@ -65,6 +65,11 @@ impl Code {
         }
     }
 
+    /// Whether a server has refused the password, or wants one.
+    pub fn is_refused_login(self) -> bool {
+        matches!(self, Self::WrongPass | Self::NoAuth)
+    }
+
     /// An error that shows `message` and keeps this code.
     pub fn error(self, message: impl Into<String>) -> anyhow::Error {
         Refused { code: self, message: message.into() }.into()

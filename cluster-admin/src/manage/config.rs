@@ -141,7 +141,7 @@ async fn change_stored(connection: &Connection, verb: &str, args: &[String]) -> 
     Ok(serde_json::from_slice(reply.as_bytes().unwrap_or_default())?)
 }
 
-/// It is empty if the node does not tell, as for a user who may only read the values.
+/// The result is empty if the node refuses the question, as it does for a user who may only read the values.
 async fn stored_settings(connection: &Connection) -> ClusterSettings {
     let reply = request(connection, &["CAROUSEL", "SETTINGS"], &[], TIMEOUT).await.ok();
     reply.and_then(|reply| serde_json::from_slice(reply.as_bytes()?).ok()).unwrap_or_default()
@@ -289,9 +289,16 @@ async fn set(
     Ok(Verdict::Good)
 }
 
-/// The nodes whose own settings have been changed, each with the names and values that it had.
+/// The nodes whose own settings have been changed.
 #[derive(Default)]
-struct Undo<'a>(Vec<(&'a str, &'a Connection, Vec<String>)>);
+struct Undo<'a>(Vec<ChangedNode<'a>>);
+
+struct ChangedNode<'a> {
+    node: &'a str,
+    connection: &'a Connection,
+    /// The names and values that the node had, as `CONFIG SET` takes them.
+    before: Vec<String>,
+}
 
 impl<'a> Undo<'a> {
     async fn set_on_each(&mut self, nodes: &'a BTreeMap<String, Connection>, pairs: &[String]) -> Result<()> {
@@ -300,11 +307,8 @@ impl<'a> Undo<'a> {
             let before =
                 request(connection, &["CONFIG", "GET"], &names, TIMEOUT).await.context(node.clone())?;
             request(connection, &["CONFIG", "SET"], pairs, SET_TIMEOUT).await.context(node.clone())?;
-            self.0.push((
-                node,
-                connection,
-                pairs_of(before).into_iter().flat_map(<[String; 2]>::from).collect(),
-            ));
+            let before = pairs_of(before).into_iter().flat_map(<[String; 2]>::from).collect();
+            self.0.push(ChangedNode { node, connection, before });
         }
         Ok(())
     }
@@ -312,7 +316,7 @@ impl<'a> Undo<'a> {
     /// Gives the nodes their old values. Returns what to add to the error.
     async fn run(self) -> String {
         let mut failed = Failures::new();
-        for (node, connection, before) in self.0 {
+        for ChangedNode { node, connection, before } in self.0 {
             if let Err(error) = request(connection, &["CONFIG", "SET"], &before, SET_TIMEOUT).await {
                 failed.insert(node.into(), format!("{error:#}"));
             }

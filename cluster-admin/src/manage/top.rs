@@ -9,6 +9,7 @@ use clap::Args;
 use comfy_table::{CellAlignment, Table, presets};
 
 use crate::connect::ask::Target;
+use crate::connect::code::Code;
 use crate::{Format, Verdict, human, show};
 
 const TIMEOUT: Duration = Duration::from_secs(15);
@@ -79,10 +80,8 @@ async fn live(target: &Target, count: usize) -> Result<Verdict> {
         tokio::time::sleep(INTERVAL).await;
         screen = match ask(target, count).await {
             Ok(top) => describe(&top, LIVE_KEY_CHARACTERS),
-            Err(error) => {
-                target.check_login().await?;
-                format!("{error:#}; trying again")
-            }
+            Err(error) if Code::behind(&error).is_refused_login() => return Err(error),
+            Err(error) => format!("{error:#}; trying again"),
         };
     }
     Ok(Verdict::Good)

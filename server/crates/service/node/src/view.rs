@@ -151,7 +151,7 @@ pub struct NodeView {
     pub ignores_relayed: AtomicBool,
     /// Its data directory is a member's. This is known before the data is loaded.
     pub has_members_directory: AtomicBool,
-    /// It has the secret that its cluster has made for the peer port.
+    /// Whether the node holds the secret that its cluster has made for the peer port.
     pub has_cluster_secret: AtomicBool,
     /// Its disk, its links and its repairs.
     pub health: Health,

@@ -13,11 +13,11 @@ pub const MAXMEMORY: &str = "maxmemory";
 /// Which nodes a change of a live setting reaches.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Reach {
-    /// It describes one node's addresses, files or credentials. Only that node's file keeps it.
+    /// The setting describes one node's addresses, files or credentials. Only that node's file keeps it.
     Node,
-    /// The cluster stores it. `CONFIG SET` on a port that stands for one node overrides it there, until a restart.
+    /// The cluster stores the setting. `CONFIG SET` on a port that stands for one node overrides it there, until a restart.
     Cluster,
-    /// The cluster stores it, on whichever port it is changed.
+    /// The cluster stores the setting, on whichever port it is changed.
     Uniform,
 }
 

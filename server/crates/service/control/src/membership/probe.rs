@@ -201,7 +201,11 @@ mod tests {
                 "is in protected mode: set requirepass, the same on all nodes, or protected-mode no",
             ),
             ("ERR max number of clients reached", "has reached maxclients. Raise it, or try again"),
-            ("NOAUTH Authentication required.", "and this node have no password in common"),
+            (
+                "NOAUTH Authentication required.",
+                "and this node have no password in common. Set the same requirepass on all nodes, or the same masterauth with a \
+                 masteruser that has +carousel|addnode. A node of version 0.6 cannot prove a password: upgrade it, or run add-node there",
+            ),
             ("ERR unknown command", "is not a Carousel node: it answered 'ERR unknown command'"),
         ] {
             for password in ["", "secret"] {
@@ -219,8 +223,7 @@ mod tests {
                     stream
                 };
                 let (fault, _stream) = tokio::join!(probe(&address, &access), serve);
-                let fault = fault.unwrap_err().to_string();
-                assert!(fault.starts_with(&format!("{address} {why}")), "{fault}");
+                assert_eq!(fault.unwrap_err().to_string(), format!("{address} {why}"));
             }
         }
     }

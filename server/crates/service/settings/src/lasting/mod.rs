@@ -45,7 +45,7 @@ struct Change {
     value: String,
     /// The version of the cluster's state at the time, or 0 on a lone node.
     version: u64,
-    /// It concerns only this node.
+    /// Whether the change concerns only this node.
     is_own: bool,
 }
 

@@ -22,8 +22,7 @@ async fn main() -> Result {
         return Err("give a lock's name, a ttl and a margin, both in milliseconds".into());
     };
     let options = SessionOptions::ttl(Duration::from_millis(ttl_ms.parse()?))
-        .margin(Duration::from_millis(margin_ms.parse()?))
-        .no_flush();
+        .margin(Duration::from_millis(margin_ms.parse()?));
     let client = support::connect().await?;
     let session = Session::with_options(&client, options);
 

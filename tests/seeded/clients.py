@@ -92,7 +92,7 @@ class Bank(Workload):
         self.branch = Branch([f"{{{tag}}}account" for tag in scene.tags], scene.deployment.hosts, scene.dice)
 
     def clients(self) -> Iterator[Task]:
-        # A lone node ends its sessions after a disk error, so such seeds have none.
+        # A lone node revokes its sessions after a disk error, so such seeds have none.
         transfers = [kind for kind in TRANSFERS if kind != "CO.EXEC" or self.scene.keeps_sessions]
         kinds = [*self.scene.dice.sample(transfers, 3), *self.scene.dice.sample(READS, 2)]
         for endpoint in 2 * self.scene.endpoints():

@@ -18,7 +18,7 @@ from slots import slot_of
 from witnesses import WITNESSES, Stage
 
 # The workloads use the databases below this one.
-FIRST_UNUSED_DATABASE = 6
+FIRST_UNUSED_DATABASE = 8
 FLUSHING_S_MAX = 15
 # After a blackout, a majority waits some seconds for the other members.
 BLACKOUT_RECOVERY_S = 6

@@ -18,6 +18,7 @@ from events import FAULTS, OPERATIONS, Event
 from messages import Messages
 from scene import Scene
 from scheduler import CONTROLS, SEED, elapsed_s
+from staleness import Listings, Revocations, Subscribers, Tours
 from trials import Caches, FreshReads, NodeCommands, Quorums, Renames, Scans, Scripts, Turns, Watches
 
 # Each seed has one of these, which find any lost write, and two of the others.
@@ -34,7 +35,12 @@ OTHERS: dict[str, Callable[[Scene], Workload]] = {
     "scripts": Scripts,
     "quorums": Quorums,
     "messages": Messages,
+    "revocations": Revocations,
+    "subscribers": Subscribers,
+    "listings": Listings,
+    "tours": Tours,
 }
+ONLY_SHARDED = ("listings", "tours")
 # These send so little that every seed has them.
 CHEAP: dict[str, Callable[[Scene], Workload]] = {
     "watches": Watches,
@@ -67,6 +73,7 @@ class Run:
             node.host.has_journal = any(fault == "power-loss" for _, fault in self.rounds)
         self.scene.keeps_sessions = self.deployment.is_cluster or all(fault != "disk-error" for _, fault in self.rounds)
         others = [name for name in OTHERS if name != "locks" or self.scene.keeps_sessions]
+        others = [name for name in others if name not in ONLY_SHARDED or self.deployment.shape == "sharded"]
         names = [self.choose(dict.fromkeys(table, 1)) for table in (LEDGERS, others, others)] + list(CHEAP)
         self.workloads = {name: (LEDGERS | OTHERS | CHEAP)[name](self.scene) for name in dict.fromkeys(names)}
         if has_local_reads:

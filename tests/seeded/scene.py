@@ -45,7 +45,7 @@ class Scene(Round):
         # Whether a round of events is running, and how many have ended.
         self.is_disturbed = False
         self.disturbances = 0
-        # A lone node whose log has failed may have lost writes, and so ends its sessions.
+        # A lone node whose log has failed may have lost writes, and so revokes its sessions.
         self.keeps_sessions = True
         self.allows_flushes = True
         self.burst_ends_s = 0.0

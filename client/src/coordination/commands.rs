@@ -135,16 +135,7 @@ impl LockRequest {
 impl ClusterClient {
     /// `CO.OPEN`: opens a session in the slot of `key`. It ends after `ttl` (1 s to 10 min) without a ping.
     pub async fn co_open(&self, key: impl AsRef<[u8]>, ttl: Duration) -> Result<SessionId, ClientError> {
-        self.open_session(&Args::new("CO.OPEN", key.as_ref()).number(ttl.as_millis())).await
-    }
-
-    /// `CO.OPEN ... NOFLUSH`: as [`Self::co_open`], for a session that outlives a flush with its locks.
-    pub async fn co_open_no_flush(
-        &self,
-        key: impl AsRef<[u8]>,
-        ttl: Duration,
-    ) -> Result<SessionId, ClientError> {
-        self.open_session(&Args::new("CO.OPEN", key.as_ref()).number(ttl.as_millis()).arg("NOFLUSH")).await
+        self.open_session(&open_args(key.as_ref(), ttl)).await
     }
 
     /// `CO.PING`: restarts the session's ttl and returns it. The server may forget the requests up to `ack`.
@@ -281,14 +272,8 @@ impl ClusterClient {
     }
 
     /// Opens a session that the list of locks shows with this process.
-    pub(super) async fn open_for_process(
-        &self,
-        key: &[u8],
-        ttl: Duration,
-        outlives_flush: bool,
-    ) -> Result<SessionId, ClientError> {
-        let args = Args::new("CO.OPEN", key).number(ttl.as_millis());
-        let args = if outlives_flush { args.arg("NOFLUSH") } else { args };
+    pub(super) async fn open_for_process(&self, key: &[u8], ttl: Duration) -> Result<SessionId, ClientError> {
+        let args = open_args(key, ttl);
         let args = args.option("HOST", HOST.as_ref()).arg("PID").number(std::process::id());
         self.open_session(&args).await
     }
@@ -389,4 +374,9 @@ fn lock_status(answer: (Address, Reply)) -> Result<LockStatus, ClientError> {
         Reply::Integer(0) => Some(LockStatus::Queued),
         token => Some(LockStatus::Held(Token(wire::unsigned(token)?))),
     })
+}
+
+/// A server of version 0.6 spares a session in a flush only with `NOFLUSH`.
+fn open_args(key: &[u8], ttl: Duration) -> Args {
+    Args::new("CO.OPEN", key).number(ttl.as_millis()).arg("NOFLUSH")
 }

@@ -56,7 +56,6 @@ pub(super) struct Keeper {
     pub(super) runtime: Handle,
     ttl: Duration,
     margin: Duration,
-    outlives_flush: bool,
     slots: Mutex<Slots>,
     /// Per session, when the last answered heartbeat was sent.
     renewals: watch::Sender<HashMap<Place, Moment>>,
@@ -112,13 +111,12 @@ impl Moment {
 
 impl Keeper {
     pub(super) fn new(client: ClusterClient, options: SessionOptions) -> Arc<Self> {
-        let SessionOptions { ttl, margin, outlives_flush } = options;
+        let SessionOptions { ttl, margin } = options;
         Arc::new(Self {
             client,
             runtime: Handle::current(),
             ttl,
             margin,
-            outlives_flush,
             slots: Mutex::default(),
             renewals: watch::Sender::default(),
             has_ended: watch::Sender::new(false),
@@ -232,7 +230,7 @@ impl Keeper {
         let cell = self.slots().entry(place).or_default().clone();
         let open = || async {
             let sent = Moment::now();
-            let id = self.client.open_for_process(key, self.ttl, self.outlives_flush).await?;
+            let id = self.client.open_for_process(key, self.ttl).await?;
             let slot = Arc::new(SlotSession {
                 key: key.to_vec(),
                 place,

@@ -17,7 +17,6 @@ use crate::ClusterClient;
 pub struct SessionOptions {
     pub(super) ttl: Duration,
     pub(super) margin: Duration,
-    pub(super) outlives_flush: bool,
 }
 
 impl SessionOptions {
@@ -25,7 +24,7 @@ impl SessionOptions {
     ///
     /// A short ttl frees a dead process's locks sooner. A long one keeps the session live through longer outages.
     pub fn ttl(ttl: Duration) -> Self {
-        Self { ttl, margin: ttl / 10, outlives_flush: false }
+        Self { ttl, margin: ttl / 10 }
     }
 
     /// The session is in doubt this long before the server could end it, which is the time that the owner has to
@@ -34,10 +33,10 @@ impl SessionOptions {
         Self { margin: margin.min(self.ttl / 2), ..self }
     }
 
-    /// The session and its locks outlive `FLUSHDB`, `FLUSHALL` and `SWAPDB`, so clearing a cache does not give a lock a second
-    /// holder. A flush still deletes its ephemeral keys, and the session's state does not show that.
+    /// States the default: the session and its locks outlive `FLUSHDB`, `FLUSHALL` and `SWAPDB`. A flush still deletes its ephemeral
+    /// keys, and the session's state does not show that.
     pub fn no_flush(self) -> Self {
-        Self { outlives_flush: true, ..self }
+        self
     }
 }
 

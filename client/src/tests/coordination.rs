@@ -136,7 +136,7 @@ async fn a_watch_blocks_by_itself_if_the_user_may_not_share_waits() {
 async fn a_session_names_its_process() {
     let server = whole(|_| Act::bulk(b"s")).await;
     let client = client_of(&server, quick()).await;
-    let session = Session::with_options(&client, SessionOptions::default().no_flush());
+    let session = Session::with_options(&client, SessionOptions::default());
     assert_eq!(session.id_for("k").await.unwrap().0, b"s");
     let open = server.seen().into_iter().find(|seen| seen.args[0] == b"CO.OPEN").unwrap().words;
     assert!(open.starts_with("CO.OPEN k 10000 NOFLUSH "), "{open}");

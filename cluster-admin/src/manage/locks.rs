@@ -79,7 +79,15 @@ pub async fn run(target: &Target, args: &LocksArgs) -> Result<Verdict> {
     }
 }
 
-async fn list(target: &Target, format: Format) -> Result<Verdict> {
+/// The locks of a cluster.
+pub struct AllLocks {
+    pub locks: Vec<ListedLock>,
+    /// The nodes that did not answer for all their slots.
+    missing: BTreeSet<String>,
+}
+
+/// Reads all pages of the list.
+pub async fn find_all(target: &Target) -> Result<AllLocks> {
     // A change of mode may move a lock to a later page. The token tells apart long names that are shown alike.
     let mut found = BTreeMap::new();
     let mut missing = BTreeSet::new();
@@ -96,7 +104,11 @@ async fn list(target: &Target, format: Format) -> Result<Verdict> {
         missing.extend(page.missing);
         next = page.cursor;
     }
-    let locks: Vec<_> = found.into_values().collect();
+    Ok(AllLocks { locks: found.into_values().collect(), missing })
+}
+
+async fn list(target: &Target, format: Format) -> Result<Verdict> {
+    let AllLocks { locks, missing } = find_all(target).await?;
     format.text(describe(&locks));
     let note = |node| format!("{node} did not answer for all its slots, so locks may be missing");
     format.notes(&missing.iter().map(note).collect::<Vec<_>>());

@@ -20,6 +20,7 @@ mod own_messages;
 pub(crate) mod replica_port;
 mod replicas;
 pub(crate) mod request;
+mod scans;
 pub(crate) mod serve;
 mod session_owner;
 mod shard_port;

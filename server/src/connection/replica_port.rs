@@ -82,6 +82,9 @@ impl Connection {
         if !self.session.follows_redirections() || !self.handle.has_other_members() {
             return SlotMask::all();
         }
+        if !self.session.relays() && self.database.is_sharded() {
+            return self.scanned_slots();
+        }
         let map = self.handle.node.map();
         let primary = map.primary_of_replica(map.me).unwrap_or(map.me);
         if command == CommandId::Scan {

@@ -170,6 +170,11 @@ impl Connection {
             return refused(text);
         }
         match plan {
+            Plan::Data(_) | Plan::EachShard(_)
+                if spec.id == CommandId::Scan && self.scans_other_nodes(argv) =>
+            {
+                self.run_relayed(now, Relayed::AllKeys, spec, argv)
+            }
             Plan::InCluster(slot) => self.run_in_cluster(now, slot, spec, argv),
             Plan::BlockingInCluster => self.run_blocking_in_cluster(now, spec, argv),
             Plan::Session | Plan::Report | Plan::Control | Plan::Relayed(Relayed::Nodes)

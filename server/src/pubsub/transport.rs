@@ -4,7 +4,7 @@
 //! outboxes, for those that none waits for: keyspace events, and the messages of clients that do not relay.
 //!
 //! There is one rule for a slow node. If it has not answered for [`ANSWER_TIMEOUT`], its outbox *stalls*: nobody waits for it, and it
-//! keeps only its share of messages.
+//! keeps only its share of messages. The node is told of each message that is dropped, and disconnects its subscribers.
 //!
 //! A node that seems down may be up, because this node is the one that was cut off. A committed transaction is acknowledged all the
 //! same. So its messages are also queued for unreachable nodes, and a thread's outbox is sent again for [`KEPT_NS_MAX`].
@@ -14,10 +14,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use carousel_node::clients::pubsub::{Outbox, Part, Sending};
+use carousel_node::clients::pubsub::{Missed, Outbox, Part, Sending};
 use carousel_protocol::resp::Version;
 use carousel_protocol::{NodeId, ShardId};
 use carousel_relay::Target;
@@ -114,27 +113,32 @@ impl Router {
         let node = &self.handle.node;
         let routes = self.routes();
         let messages = commands.iter().map(message_of);
-        let (sending, unreachable) = match publisher {
-            Publisher::Command => (Sending::default(), &[][..]),
-            Publisher::Transaction(sending) => (sending, &routes.unreachable[..]),
+        let sending = match publisher {
+            Publisher::Command => Sending::default(),
+            Publisher::Transaction(sending) => sending,
         };
         let count = node.deliver(sending.id, messages.clone());
-        let left_out = routes.unreachable.len() - unreachable.len();
-        if left_out > 0 {
-            node.pubsub.dropped.fetch_add((left_out * commands.len()) as u64, Ordering::Relaxed);
-        }
         let tally = Rc::new(Tally { count: count.into(), done: Some(done) });
-        let forward = |peer: &Peer| {
+        let drop_for = |other| node.pubsub.note_dropped(other, Missed::Messages, commands.len());
+        let forward = |other, peer: &Peer| {
             if node.forward_request(&peer.outbox, sending, messages.clone()) {
                 peer.requests.borrow_mut().push_back((!peer.outbox.is_stalled()).then(|| tally.clone()));
+            } else {
+                drop_for(other);
             }
         };
-        for peer in routes.others.iter().filter_map(|target| self.peer(target.node?)) {
-            forward(&peer);
+        for other in routes.others.iter().filter_map(|target| target.node) {
+            if let Some(peer) = self.peer(other) {
+                forward(other, &peer);
+            }
         }
-        for peer in unreachable.iter().filter_map(|node| self.peer(*node)) {
-            peer.outbox.stall();
-            forward(&peer);
+        for &other in &routes.unreachable {
+            if matches!(publisher, Publisher::Command) {
+                drop_for(other);
+            } else if let Some(peer) = self.peer(other) {
+                peer.outbox.stall();
+                forward(other, &peer);
+            }
         }
     }
 
@@ -205,7 +209,7 @@ impl Router {
                 if peer.since.get().is_some_and(|since| now_ns > since.mono_ns + KEPT_NS_MAX) {
                     let sent = open.drain(..).map(|(part, _)| part);
                     for part in sent.chain(std::iter::from_fn(|| outbox.next_part())) {
-                        handle.node.pubsub.note_outcome(outbox, &part, false);
+                        handle.node.pubsub.note_outcome(node, outbox, &part, false);
                     }
                     peer.requests.borrow_mut().clear();
                     continue;
@@ -220,7 +224,7 @@ impl Router {
             }
             let (part, _) = open.pop_front().expect("it has the response");
             let counts = if let Ok(Response::Delivered(counts)) = response { counts } else { None };
-            handle.node.pubsub.note_outcome(outbox, &part, counts.is_some());
+            handle.node.pubsub.note_outcome(node, outbox, &part, counts.is_some());
             if counts.is_some() {
                 peer.since.set(None);
             }

@@ -1,6 +1,5 @@
 //! Registers clients, disconnects idle ones and slow readers, and implements `DEBUG SLEEP`.
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use carousel_node::ToShard;
@@ -134,7 +133,7 @@ impl ShardGuard<'_> {
         let events = core.take_committed_events();
         let dropped = core.events.take_dropped_events();
         if dropped > 0 {
-            handle.node.pubsub.events_dropped.fetch_add(dropped, Ordering::Relaxed);
+            handle.node.pubsub.note_dropped_events(dropped);
         }
         for event in events {
             event.messages(core.effects.event_classes(), |channel, payload| {

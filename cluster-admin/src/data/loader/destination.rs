@@ -132,7 +132,7 @@ impl Destination {
         Ok(info_field(&info, "run_id").filter(|_| self.is_lone()).map(String::from))
     }
 
-    /// Deletes all keys, except the locks of sessions that outlive a flush.
+    /// Deletes all keys, except locks.
     ///
     /// # Errors
     /// A node refuses, or stays unreachable.

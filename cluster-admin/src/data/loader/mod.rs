@@ -31,7 +31,8 @@ pub use write::lacked_type;
 
 /// The help text of `--replace`.
 pub const REPLACE_HELP: &str = "Delete ALL keys in all databases of the target, and all its function libraries, once the \
-                                source is checked. Without this, a target that has any is refused";
+                                source is checked. Its sessions are revoked, and the load waits until their locks have \
+                                expired. Without this, a target that has any is refused";
 
 /// This machine's clock, in Unix milliseconds.
 pub fn unix_ms() -> u64 {

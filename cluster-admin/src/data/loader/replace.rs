@@ -1,6 +1,7 @@
 //! `--replace`: what the target holds, the checks before that is deleted, and the deletion.
 
 use std::fmt;
+use std::time::Duration;
 
 use anyhow::{Result, bail};
 use carousel_client::{Address, Reply};
@@ -9,6 +10,10 @@ use super::Destination;
 use super::routes::Product;
 use crate::connect::code::Code;
 use crate::human;
+use crate::manage::locks;
+
+/// Between two looks at the revoked locks.
+const POLL_PAUSE: Duration = Duration::from_millis(250);
 
 /// A sample of each request that emptying and loading a target needs.
 const NEEDED: [&str; 4] = ["FLUSHALL", "FUNCTION FLUSH", "SET key value", "RESTORE key 0 value"];
@@ -109,7 +114,7 @@ impl Destination {
         Ok(())
     }
 
-    /// Deletes all keys and ends all sessions, also those that outlive a plain flush.
+    /// Deletes all keys and revokes all sessions. Their locks stay taken until they expire.
     ///
     /// # Errors
     /// A node refuses, or stays unreachable.
@@ -120,13 +125,37 @@ impl Destination {
         }
     }
 
+    /// The locks that revoked sessions hold. A user who may not list locks finds none.
+    async fn revoked_locks(&self) -> u64 {
+        let Ok(all) = locks::find_all(self.seed()).await else { return 0 };
+        all.locks.iter().filter(|lock| lock.holders.iter().any(|holder| holder.is_revoked)).count() as u64
+    }
+
+    /// Waits until the holders of revoked locks have stopped, and deletes what they have written meanwhile. A key that is to be loaded
+    /// may also have the name of such a lock.
+    async fn outlast_holders(&self, announce: impl Fn(&str)) -> Result<()> {
+        let count = if self.product() == Product::Carousel { self.revoked_locks().await } else { 0 };
+        if count == 0 {
+            return Ok(());
+        }
+        announce(&format!(
+            "waiting for the ttl of {}, whose holders are told to stop",
+            human::plural(count, "lock")
+        ));
+        while self.revoked_locks().await > 0 {
+            tokio::time::sleep(POLL_PAUSE).await;
+        }
+        self.flush().await
+    }
+
     /// Deletes all keys and function libraries. `announce` first gets a line that says how many.
     ///
     /// # Errors
     /// A node refuses, or stays unreachable.
-    pub async fn clear(&self, announce: impl FnOnce(&str)) -> Result<()> {
+    pub async fn clear(&self, announce: impl Fn(&str)) -> Result<()> {
         announce(&format!("deleting the target's {} (--replace)", self.holdings().await?));
         self.flush_with_sessions().await?;
+        self.outlast_holders(announce).await?;
         match self.call(&[b"FUNCTION", b"FLUSH"]).await? {
             Reply::Error(text) => bail!("the target refuses FUNCTION FLUSH: {text}"),
             _ => Ok(()),

@@ -123,7 +123,7 @@ pub async fn run(target: &Target, args: &LockArgs) -> Result<Verdict> {
     let client = target.cluster_client(args.database).await?;
     // SIGKILL must have taken effect before the server can end the session.
     let margin = args.kill_after() + args.ttl / 20;
-    let session = Session::with_options(&client, SessionOptions::ttl(args.ttl).margin(margin).no_flush());
+    let session = Session::with_options(&client, SessionOptions::ttl(args.ttl).margin(margin));
     let code = lock_and_run(&session, args).await;
     if !matches!(tokio::time::timeout(RELEASE_TIMEOUT, session.close()).await, Ok(Ok(()))) {
         note(format!("cluster-admin: cannot release the lock {}; it expires with its ttl", args.name));

@@ -107,6 +107,8 @@ impl Entry {
 pub struct Ledger {
     pub kind: LockKind,
     pub entries: Vec<Entry>,
+    /// Its slot has lost writes, so the server's guard may hold the lock for a while.
+    pub follows_loss: bool,
     /// The entry of each token that was granted.
     tokens: BTreeMap<i64, usize>,
     /// The token at each acknowledged position of the guarded list.
@@ -115,7 +117,13 @@ pub struct Ledger {
 
 impl Ledger {
     pub fn new(kind: LockKind) -> Self {
-        Self { kind, entries: Vec::new(), tokens: BTreeMap::new(), guarded: BTreeMap::new() }
+        Self {
+            kind,
+            entries: Vec::new(),
+            follows_loss: false,
+            tokens: BTreeMap::new(),
+            guarded: BTreeMap::new(),
+        }
     }
 
     /// A client is about to ask for the lock. Returns the entry's index.
@@ -190,7 +198,10 @@ impl Ledger {
         let mut present = Vec::new();
         for holder in holders {
             let [token, session, mode, label] = list(holder) else { panic!("{holder:?} is not a holder") };
-            let index: usize = text(label).parse().expect("a label is an index");
+            let Ok(index) = text(label).parse::<usize>() else {
+                assert!(self.follows_loss && holders.len() == 1, "no client has asked for {holder:?}");
+                return tally.add("committed states with a guard", true);
+            };
             let entry = &self.entries[index];
             let (name, most) = match entry.mode {
                 Mode::Exclusive => ("exclusive", 1),

@@ -1,5 +1,5 @@
 //! The workload of the `CO.*` commands, at N = 3 and W = 2, under the same faults as the other clients. One seed in
-//! eight has W = 1, where a failover is announced as a loss and must end the sessions.
+//! eight has W = 1, where a failover is announced as a loss and must revoke the sessions.
 //!
 //! A *site* is a lock, a list that the lock guards and a watched prefix, all in one slot. Its workers open sessions, take
 //! the lock, write, pause and die. Requests are retried, duplicated and delayed. Wall clocks differ by seconds, so only
@@ -196,6 +196,7 @@ impl World {
                 site.lost_at = Some(self.now);
                 let slot = site.slot;
                 self.add_site(slot);
+                self.coordination.sites.last_mut().expect("just added").ledger.follows_loss = true;
             }
         }
     }

@@ -34,6 +34,7 @@ const EXERCISED: &[(&str, u64)] = &[
     ("sessions that survived their primary's death", 30),
     ("sessions that changed from one live primary to another", 20),
     ("sessions ended by a loss", 5),
+    ("committed states with a guard", 2),
 ];
 
 fn report((seed, Violation { ms, what, .. }): &(u64, Violation)) -> String {

@@ -76,6 +76,7 @@ pub use keyspace::effects_of::{
 pub use keyspace::evict::{Evicted, EvictionRules, Evictor, Order, Removal, Scope, StepBounds};
 pub use keyspace::expire::{ExpireCycle, Expired};
 pub use keyspace::local_slots::LocalSlots;
+pub use keyspace::prefixes::start_of_pattern;
 pub use keyspace::sampler::{Sampler, Samples, SlotMeter};
 pub use keyspace::slot_set::SlotSet;
 pub use keyspace::stream_pieces::StreamPosition;

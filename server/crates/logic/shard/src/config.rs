@@ -6,7 +6,7 @@ use std::sync::Arc;
 use carousel_cluster::config::{ClusterState, MemberStatus};
 use carousel_cluster::quorum;
 use carousel_commands::Now;
-use carousel_protocol::{Epoch, Incarnation, NodeId, ShardId, SlotId};
+use carousel_protocol::{Epoch, Incarnation, NodeId, ShardId, SlotId, SlotRun};
 use carousel_store::Packing;
 
 use crate::EndpointType;
@@ -79,6 +79,12 @@ impl ShardConfig {
     /// This process is a registered member.
     pub(crate) fn active(&self) -> bool {
         matches!(self.standing, Membership::Member { incarnation: Some(_), .. })
+    }
+
+    /// Whether the map names this node as the primary of slots that it cannot serve, because they await a recovery.
+    pub(crate) fn is_named_for_down_slots(&self) -> bool {
+        let is_down = |run: &SlotRun| (run.recovering || !self.active()) && run.primary() == self.options.me;
+        self.cluster().is_some_and(|state| state.slots.runs().iter().any(is_down))
     }
 
     /// What becomes of a slot that is served here when nothing holds it any more.

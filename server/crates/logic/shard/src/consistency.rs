@@ -16,6 +16,8 @@ pub struct Consistency {
     pub read_quorum: Option<u8>,
     /// Replicas answer reads.
     pub reads_at_replicas: bool,
+    /// The connection has asked for R = 1 itself, so such reads go on however long the node is cut off.
+    pub accepts_any_age: bool,
     /// A monotonic time by which the request had arrived. A strong read at a replica must see all writes from before then.
     pub arrived_ns: u64,
 }

@@ -18,6 +18,7 @@ use crate::consistency::admit_write_quorum;
 use crate::context::context;
 use crate::databases::scan_home;
 use crate::message::FlushScope;
+use crate::refusal::TRY_AGAIN;
 use crate::replication::replica_read::replica_read_quorum;
 use crate::slot::Serve;
 use crate::slots::is_listed;
@@ -88,7 +89,7 @@ impl Shard {
         let is_coordination = request.spec.is_coordination();
         if flags.contains(Flags::READONLY)
             && !is_coordination
-            && let Some(copies) = replica_read_quorum(&self.config, &self.slots, slot, consistency)
+            && let Some(copies) = replica_read_quorum(&self.config, &self.slots, now, slot, consistency)
             // A scan that began again at every copy would never end, so only the primary begins it again.
             && !has_foreign_cursor(request.spec.id, request.argv, self.tables.hasher())
         {
@@ -279,6 +280,8 @@ impl Shard {
                 self.tables.slots().try_for_each(|slot| self.slots.admit_by_lease(&self.config, slot))?;
             }
             taken = self.take_room(request, self.slots.len(), &room)?;
+        } else if lists_keys(request) && self.config.is_member() {
+            self.admit_listing(now, request)?;
         }
         let start = out.len();
         let sizes = is_flush(request.spec).then(|| self.memory.slot_sizes(&self.slots, &self.tables));
@@ -299,6 +302,23 @@ impl Shard {
             }
             Membership::Lone | Membership::Reserved { .. } => vec![hold],
         })
+    }
+
+    /// Admits a read of all slots that are led here, as a read of each of them would be.
+    fn admit_listing(&mut self, now: Now, request: Request<'_>) -> Result<(), Refusal> {
+        // Without an early exit, the compiler compares many slots at once.
+        let is_deposed = self.slots.serve.iter().fold(false, |any, serve| any | (*serve == Serve::Deposed));
+        // No node lists such slots until the map names a successor.
+        if is_deposed || request.spec.id == CommandId::Scan && self.config.is_named_for_down_slots() {
+            return Err(Refusal::Park(TRY_AGAIN.into()));
+        }
+        self.config.check_lease(now);
+        if self.config.lease.has_expired {
+            let listed = Vec::from_iter(self.listed_slots());
+            listed.iter().try_for_each(|slot| self.slots.admit_by_lease(&self.config, *slot))?;
+            self.confirm_without_lease(&listed);
+        }
+        Ok(())
     }
 
     /// Takes room in the log for what a request writes to so many slots, on top of what the turn has written; returns the
@@ -470,6 +490,12 @@ impl Shard {
         }
         expired.is_worth_more()
     }
+}
+
+/// Whether the reply of a request on no one slot tells of the keys that are led here.
+fn lists_keys(request: Request<'_>) -> bool {
+    use CommandId::{Cluster, DbSize, Keys, RandomKey, Scan};
+    matches!(request.spec.id, Scan | Keys | DbSize | RandomKey | Cluster)
 }
 
 /// The keys that the patterns of `SORT` name may be anywhere.

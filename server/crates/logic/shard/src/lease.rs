@@ -14,6 +14,8 @@ pub(crate) const NO_LEASE: &str =
 
 /// How long after the end of its lease a shard releases the blocked clients of slots that it cannot serve.
 const RELEASE_AFTER_NS: u64 = 1_000_000_000;
+/// How long after the end of its lease a shard stops the eventual reads that no client has chosen. It is Valkey's node timeout.
+const EVENTUAL_READS_END_AFTER_NS: u64 = 15_000_000_000;
 
 /// The lease in force, and the next one.
 pub(crate) struct Lease {
@@ -51,6 +53,11 @@ impl Lease {
     /// For how long it is still valid.
     pub(crate) fn left_ns(&self, now: Now) -> u64 {
         self.until_ns.saturating_sub(now.mono_ns)
+    }
+
+    /// Whether a majority has been heard recently enough for eventual reads.
+    pub(crate) fn allows_eventual_reads(&self, now: Now) -> bool {
+        now.mono_ns < self.until_ns.saturating_add(EVENTUAL_READS_END_AFTER_NS)
     }
 
     /// Whether it ended so long ago that the shard's slots have probably failed over.

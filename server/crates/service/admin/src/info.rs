@@ -485,6 +485,7 @@ fn stats(text: &mut Text, facts: &Facts<'_>) {
     text.line("pubsubshard_channels", pubsub.name_count(Kind::ShardChannel));
     text.line("keyspace_events_dropped", pubsub.events_dropped.load(Ordering::Relaxed));
     text.line("pubsub_forwards_dropped", pubsub.dropped.load(Ordering::Relaxed));
+    text.line("pubsub_loss_disconnections", pubsub.disconnections.load(Ordering::Relaxed));
     text.constants(&[
         ("latest_fork_usec", "0"),
         ("total_forks", "0"),

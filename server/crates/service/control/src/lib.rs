@@ -8,6 +8,7 @@
 #![allow(missing_docs, reason = "only the server uses this crate, and obvious items have no comment")]
 
 mod catalog;
+mod clients;
 mod controller;
 mod dispatch;
 mod error;

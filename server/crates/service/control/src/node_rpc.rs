@@ -112,6 +112,10 @@ pub enum NodeRequest {
     LearnPrefixUses(sharing::AllWatched),
     /// When do you sync your logs, and how long does that take?
     Disk,
+    /// You, or a node that I cannot reach, have missed published messages.
+    LostMessages(crate::clients::lost_messages::Notice),
+    /// May a cluster client be in the middle of a scan that has reached you? Answer once you have the map of this version.
+    IsScanned(u64),
 }
 
 /// The answer.
@@ -179,6 +183,8 @@ pub enum NodeReply {
     LearntPrefixUses(bool),
     /// To [`NodeRequest::Disk`].
     Disk(DiskReport),
+    /// To [`NodeRequest::IsScanned`].
+    IsScanned(bool),
 }
 
 /// The sum of [`carousel_shard::view::Stats::slots_safe_without`] over a node's shards.
@@ -248,6 +254,13 @@ pub(super) fn node_handler(
                     NodeReply::Noted
                 }
                 Ok(NodeRequest::Disk) => NodeReply::Disk(DiskReport::of(view)),
+                Ok(NodeRequest::LostMessages(notice)) => {
+                    crate::clients::lost_messages::take_notice(view, notice);
+                    NodeReply::Noted
+                }
+                Ok(NodeRequest::IsScanned(version)) => {
+                    NodeReply::IsScanned(crate::clients::scans::is_scanned_here(view, version).await)
+                }
                 Ok(NodeRequest::MoveFigures) => NodeReply::MoveFigures(view.move_figures()),
                 Ok(NodeRequest::ModeChange(question)) => {
                     NodeReply::ModeChange(crate::mode_change::member::answer(view, shards, question).await)

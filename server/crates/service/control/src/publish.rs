@@ -6,11 +6,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use carousel_cluster::SlotMask;
 use carousel_cluster::config::{ClusterEvent, ClusterState, events_between};
 use carousel_cluster::controller::incarnation_of;
 use carousel_cluster::planted::{Bug, is_planted};
 use carousel_node::{MapView, NodeView, ShardSender, ToShard};
-use carousel_protocol::NodeId;
+use carousel_protocol::{NodeId, SlotRun};
 use carousel_raft::ConfigGroup;
 use carousel_runtime::cadence::next_tick;
 use carousel_runtime::clock;
@@ -120,6 +121,7 @@ impl Publisher {
                         Note::OnlyMember.remove(dir)
                     }
                 }
+                self.note_given_up_slots(&state);
                 // First the shards: a client that sees the new map must not be sent back by an old one.
                 for shard in &self.shards {
                     shard.send(ToShard::Map { state: state.clone(), incarnation });
@@ -163,6 +165,20 @@ impl Publisher {
                 }
             }
         }
+    }
+
+    /// Lets `SCAN` cover the slots that a state takes from this node, before the shards stop listing them.
+    fn note_given_up_slots(&self, state: &ClusterState) {
+        let before = self.view.map();
+        let led: SlotMask = if before.joined() {
+            before.state.slots_led_by(self.me).collect()
+        } else {
+            // The node's last process may have led any slot of which it has a copy.
+            let copied =
+                state.slots.runs().iter().filter(|run| self.was_member && run.replicas.contains(&self.me));
+            copied.flat_map(SlotRun::slots).collect()
+        };
+        self.view.scans.give_up(&led.difference(&state.slots_led_by(self.me).collect()));
     }
 
     /// Prepares the clients for the modes of a state that is about to be published. Returns whether those differ.

@@ -298,6 +298,9 @@ async fn run_until_stopped(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDi
     control.use_seeds().await;
     spawn(control.clone().monitor_shards());
     spawn(control.clone().watch_problems());
+    spawn(control.clone().watch_cut_off());
+    spawn(control.clone().tell_of_lost_messages());
+    spawn(control.clone().watch_scans());
     spawn(control.clone().scrub());
     spawn(crate::report::durability::sample_sync_times(view.clone()));
     spawn(control.clone().keep_settings());

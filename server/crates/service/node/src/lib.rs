@@ -20,6 +20,7 @@ mod published;
 mod pubsub;
 mod readiness;
 mod role;
+pub mod scans;
 pub mod scope;
 pub mod scripting;
 pub mod search;

@@ -207,7 +207,7 @@ impl MapView {
             recovering,
             members,
             primaries,
-            is_ok: is_served && self.registered,
+            is_ok: is_served && self.registered && !self.is_cut_off(),
         }
     }
 

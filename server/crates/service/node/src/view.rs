@@ -84,6 +84,8 @@ pub struct NodeView {
     pub peer_keys: crate::metrics::PeerKeys,
     /// The counters of all nodes.
     pub scope: crate::scope::Scope,
+    /// What `SCAN` covers on the client port.
+    pub scans: crate::scans::Scans,
     /// Which shards are busy or hung.
     pub liveness: Liveness,
     /// The connected clients.
@@ -216,6 +218,7 @@ impl NodeView {
         Self {
             renames: settings.renames.clone(),
             scope: Default::default(),
+            scans: Default::default(),
             setting_store: Default::default(),
             password: Default::default(),
             has_cluster_secret: AtomicBool::new(false),
@@ -440,6 +443,7 @@ impl NodeView {
         self.pubsub.overflows.store(0, Ordering::Relaxed);
         self.pubsub.dropped.store(0, Ordering::Relaxed);
         self.pubsub.events_dropped.store(0, Ordering::Relaxed);
+        self.pubsub.disconnections.store(0, Ordering::Relaxed);
         self.clients.evicted.store(0, Ordering::Relaxed);
         *self.baseline() = Baseline {
             totals: Totals::of(&self.shards),

@@ -1,19 +1,16 @@
-//! Follows the cluster's state: announces new masters, and closes the proxy connections of a node that is cut off.
+//! Follows the cluster's state, and announces new masters.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use carousel_cluster::config::host_port;
-use carousel_node::Unfit;
 use carousel_runtime::cadence::next_tick;
 
 use super::Sentinel;
 use super::directory::{Directory, Endpoint};
 
 const INTERVAL: Duration = Duration::from_millis(20);
-/// A node that has just started or resumed reaches nobody for a moment.
-const CUT_OFF_AFTER: Duration = Duration::from_millis(500);
 
 /// A message for the subscribers of the plain or of the TLS port.
 pub(super) struct Event {
@@ -29,25 +26,11 @@ impl Sentinel {
     pub(super) async fn watch(&self) {
         let mut masters = BTreeMap::new();
         let mut versions = None;
-        let mut cut_off_since = None::<Instant>;
-        let mut has_closed = false;
         loop {
             next_tick(INTERVAL).await;
             let latest = (self.view.map.version(), self.view.settings.version());
             if versions.replace(latest) != Some(latest) {
                 masters = self.announce(&masters);
-            }
-            let is_cut_off =
-                self.view.map().is_cut_off() || matches!(self.view.unfit(), Some(Unfit::Problem(_)));
-            cut_off_since = is_cut_off.then(|| cut_off_since.unwrap_or_else(Instant::now));
-            has_closed &= is_cut_off;
-            if !has_closed && cut_off_since.is_some_and(|since| since.elapsed() > CUT_OFF_AFTER) {
-                has_closed = true;
-                // Several clients ask a Sentinel again only after a disconnect.
-                tracing::warn!(
-                    "this node is cut off from its cluster: closing the connections whose requests it relays"
-                );
-                self.view.clients.close_proxy_connections();
             }
         }
     }

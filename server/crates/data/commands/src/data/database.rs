@@ -126,8 +126,7 @@ pub(super) fn flush(spec: &'static CommandSpec, exec: &mut Exec<'_>, argv: Argv<
         if spec.id == CommandId::FlushAll { owned_slots(exec).collect() } else { slots_of_database(exec) };
     let databases_of = |&slot| exec.tables.tables_of(slot).map(move |(database, _)| (slot, database));
     let flushed: Vec<_> = slots.iter().flat_map(databases_of).filter(|at| is_flushed(at.1)).collect();
-    let (spared, spared_bytes) =
-        find_spared(exec, slots.into_iter(), &|database| is_flushed(database) && !ends_sessions);
+    let (spared, spared_bytes) = find_spared(exec, slots.into_iter(), &is_flushed);
     exec.room.reserve(flushed.len() * CLEAR_BYTES + spared_bytes)?;
     exec.tables.modes.note_flush(is_flushed);
     spared.iter().for_each(|spared| reset_for_flush(exec, spared, &is_flushed));
@@ -137,6 +136,9 @@ pub(super) fn flush(spec: &'static CommandSpec, exec: &mut Exec<'_>, argv: Argv<
         exec.tables.clear(slot, database, exec.effects);
     }
     spared.iter().for_each(|spared| spared.restore(exec));
+    if ends_sessions {
+        spared.iter().for_each(|spared| spared.revoke(exec));
+    }
     exec.reply.ok();
     Ok(())
 }

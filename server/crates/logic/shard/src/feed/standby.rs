@@ -249,7 +249,7 @@ impl Shard {
         }
     }
 
-    /// Ends the source's sessions and locks, whose holders cannot know that time has gone back.
+    /// Revokes the source's sessions, whose holders cannot know that time has gone back.
     fn open_standby(&mut self, now: Now, slot: SlotId) {
         for key in [STAGED, MARK] {
             self.follow(slot, Database::RESERVED, &Effect::Delete { key });

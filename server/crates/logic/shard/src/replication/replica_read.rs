@@ -52,6 +52,7 @@ impl Replica {
 pub(crate) fn replica_read_quorum(
     config: &ShardConfig,
     slots: &Slots,
+    now: Now,
     slot: SlotId,
     consistency: Consistency,
 ) -> Option<usize> {
@@ -66,7 +67,11 @@ pub(crate) fn replica_read_quorum(
     debug_assert!(replication.complete && !replication.is_loading, "only a complete copy in memory is read");
     let by_default = || Some(state.read_quorum_of(state.slots.run_of(slot)?.replicas.len()));
     let copies = consistency.read_quorum.map(usize::from).or_else(by_default)?;
-    (copies == 1 || replication.link.is_some()).then_some(copies)
+    let is_readable = match copies {
+        1 => consistency.accepts_any_age || config.lease.allows_eventual_reads(now),
+        _ => replication.link.is_some(),
+    };
+    is_readable.then_some(copies)
 }
 
 pub(crate) fn probe_answered(cx: &mut Context<'_>, link: LinkId, slot: SlotId, probe: Probe, unix_ms: u64) {

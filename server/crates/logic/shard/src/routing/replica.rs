@@ -64,7 +64,7 @@ impl Peers<'_> {
         if let Some(copies @ 2..) = shard
             .slots
             .own_index(slot)
-            .and_then(|_| replica_read_quorum(&shard.config, &shard.slots, slot, consistency))
+            .and_then(|_| replica_read_quorum(&shard.config, &shard.slots, now, slot, consistency))
         {
             shard.replica.probe(&mut shard.slots, now, slot, copies as u8, consistency.arrived_ns);
         }

@@ -105,13 +105,18 @@ impl Shard {
         inquiries.iter().map(answer).collect()
     }
 
-    /// What a member's reply waits for that may have seen any slot: for each that is led here and has anything uncommitted.
+    /// The slots whose keys `KEYS` and `SCAN` see.
+    pub(crate) fn listed_slots(&self) -> impl Iterator<Item = SlotId> {
+        self.tables.slots().filter(|slot| is_listed(self.serve(*slot), self.slot(*slot)))
+    }
+
+    /// What a member's reply waits for that may have seen any slot: for each that is led here and has anything uncommitted. Without a
+    /// lease, also for the confirmation of each.
     pub(crate) fn holds_of_open(&self) -> Vec<CommitWait> {
-        let open = self
-            .tables
-            .slots()
-            .filter(|slot| is_listed(self.serve(*slot), self.slot(*slot)) && self.slots.is_open(*slot));
-        open.map(|slot| self.slots.commit_hold_of(slot)).collect()
+        let open =
+            self.listed_slots().filter(|slot| self.config.lease.has_expired || self.slots.is_open(*slot));
+        let holds = open.map(|slot| self.slots.hold_of(&self.config, slot));
+        holds.filter(|hold| *hold != CommitWait::None).collect()
     }
 
     /// What a reply waits for that may have seen any slot.

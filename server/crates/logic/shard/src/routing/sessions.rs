@@ -97,7 +97,7 @@ impl Shard {
         }
     }
 
-    /// Ends the sessions of a lone node that may have lost acknowledged writes. It precedes the node's first request.
+    /// Revokes the sessions of a lone node that may have lost acknowledged writes. It precedes the node's first request.
     pub fn end_sessions_after_loss(&mut self, now: Now) {
         let slots: Vec<_> =
             self.tables.coordinated_slots().into_iter().map(|index| self.slot_at(index)).collect();

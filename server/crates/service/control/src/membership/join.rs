@@ -99,6 +99,7 @@ impl Control {
             unclaimed_slots: self.unclaimed_slots(),
             is_removed: self.is_removed(),
             settings: self.founding_values(),
+            takes_secret: !self.group.dialer().guard().has_file(),
         }
     }
 
@@ -166,8 +167,9 @@ impl Control {
         let peers = host_port(&spec.host, spec.peer_port);
         resolve(&peers).await.map_err(|why| JoinError::AnnouncedHost { address: address.into(), why })?;
         let Err(error) = self.group.ping(&peers, spec.id, PING_TIMEOUT).await else { return Ok(()) };
-        // The right node has answered, and gets the secret with its reservation.
-        if let PeerCallError::Rpc(RpcError::Secret { mismatch: SecretMismatch::MissingThere, .. }) = error
+        // The right node has answered, and gets the secret with its reservation. If it has one already, another node has reserved it.
+        if let PeerCallError::Rpc(RpcError::Secret { mismatch, .. }) = error
+            && (mismatch == SecretMismatch::MissingThere || probe.takes_secret)
             && !self.group.dialer().guard().has_file()
         {
             return Ok(());

@@ -80,6 +80,9 @@ pub struct Probe {
     /// The settings that it offers to a new cluster, by name.
     #[serde(default)]
     pub(crate) settings: BTreeMap<String, String>,
+    /// Whether the node uses the secret that its cluster makes, and none from a file.
+    #[serde(default)]
+    pub(crate) takes_secret: bool,
 }
 
 /// Asks the node at `address` who it is.

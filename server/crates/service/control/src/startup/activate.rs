@@ -39,7 +39,7 @@ impl FoundOnDisk {
         self.dir().previous_run().filter(|run| run.state == RunState::Running).map(|run| run.incarnation)
     }
 
-    /// Ends a lone node's sessions if it may have lost a grant or a release. It returns when the logs have that, so that the next start
+    /// Revokes a lone node's sessions if it may have lost a grant or a release. It returns when the logs have that, so that the next start
     /// need not know of the loss.
     pub(crate) async fn end_sessions_after_loss(&self, shards: &[ShardSender]) {
         let has_everything = {

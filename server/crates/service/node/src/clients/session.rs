@@ -198,6 +198,7 @@ impl Session {
             arrived_ns: 0,
             write_quorum: self.write_quorum,
             read_quorum: self.read_quorum.or(default_read_quorum),
+            accepts_any_age: self.read_quorum == Some(1),
             // A replica sends no invalidations, so a client that caches keys reads at the primary.
             reads_at_replicas: (is_readonly || self.is_on_replica_port()) && self.tracking.is_none(),
         }

@@ -4,8 +4,6 @@
 //! place in line. Its member is the text `<session> <request number> <mode>`, with a space and the label if it has one.
 //! The holders are always the front of the queue, so a grant is not stored: it follows from the entries before it.
 
-use std::collections::BTreeSet;
-
 use carousel_protocol::Database;
 use carousel_protocol::command_table::{CommandId, CommandSpec, Flags};
 use carousel_protocol::resp::{Argv, ReplyWriter};
@@ -21,6 +19,8 @@ use crate::keyspace::tables::Tables;
 use crate::limits::{SESSION_ITEMS_MAX, SESSION_NAME_BYTES_MAX};
 
 const LABEL_BYTES_MAX: usize = 1024;
+/// What the list of locks shows of a guard's entry.
+const GUARD_LABEL: &[u8] = b"stands for a holder whose grant may have been lost";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Mode {
@@ -121,38 +121,38 @@ impl<'a> Queue<'a> {
         let (score, member) = self.0.iter_from(rank).next()?;
         (score as u64 == token).then(|| (rank, member.as_bytes().to_vec()))
     }
+
+    pub(super) fn copy(self) -> QueueCopy {
+        /// A score, and two lengths.
+        const PAIR_BYTES: usize = 16;
+        let mut copy = QueueCopy { pairs: ItemsBuf::new(), bytes: 0 };
+        for (score, member) in self.0.iter_from(0) {
+            copy.pairs.push(&encode_score(score));
+            copy.pairs.push(member.as_bytes());
+            copy.bytes += PAIR_BYTES + member.as_bytes().len();
+        }
+        copy
+    }
+
+    fn first_token(self) -> Option<u64> {
+        self.0.iter_from(0).next().map(|(score, _)| score as u64)
+    }
+
+    /// Whether its first entry is that of the guard with this number.
+    fn is_guarded_by(self, reader: Reader<'_>, guard: u64) -> bool {
+        self.0.iter_from(0).next().is_some_and(|(_, member)| {
+            Entry::parse(member.as_bytes()).and_then(|entry| session::number_of(reader, entry.session))
+                == Some(guard)
+        })
+    }
 }
 
-/// Some entries of a queue, to be written again without the others.
-pub(super) struct Remainder {
+/// The entries of a queue, to be written again.
+pub(super) struct QueueCopy {
     /// Their scores and members.
     pub(super) pairs: ItemsBuf,
     /// The size of `pairs` in a record, at most.
     pub(super) bytes: usize,
-    /// Whether the holders may differ from those of the complete queue.
-    pub(super) has_other_holders: bool,
-}
-
-impl Remainder {
-    /// The entries with these tokens. `None` if the lock has none of them.
-    pub(super) fn of(reader: Reader<'_>, key: &[u8], tokens: &BTreeSet<u64>) -> Option<Self> {
-        /// A score, and two lengths.
-        const PAIR_BYTES: usize = 16;
-        let queue = Queue::of(reader, key)?;
-        // Behind shared holders, the first waiter keeps later shared entries from holding.
-        let deciding = queue.holders() + usize::from(queue.modes().next() == Some(Mode::Shared));
-        let mut kept = Self { pairs: ItemsBuf::new(), bytes: 0, has_other_holders: false };
-        for (rank, (score, member)) in queue.0.iter_from(0).enumerate() {
-            if tokens.contains(&(score as u64)) {
-                kept.pairs.push(&encode_score(score));
-                kept.pairs.push(member.as_bytes());
-                kept.bytes += PAIR_BYTES + member.as_bytes().len();
-            } else if rank < deciding {
-                kept.has_other_holders = true;
-            }
-        }
-        (!kept.pairs.is_empty()).then_some(kept)
-    }
 }
 
 /// Whether the entry with this token holds the lock.
@@ -330,7 +330,8 @@ pub(super) fn lock(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     if own_entries(reader, id).is_some_and(|own| own.len() >= SESSION_ITEMS_MAX) {
         return Err(CommandError::Limit("the session has 1024 lock entries"));
     }
-    reserve(exec, [key])?;
+    // A guard may need an entry too.
+    reserve(exec, [key, key])?;
     let exists = keys::refresh(exec, key);
     let reader = Reader::of(exec);
     let queue = Queue::of(reader, key);
@@ -338,29 +339,51 @@ pub(super) fn lock(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     if exists && queue.is_none() {
         return Err(CommandError::WrongType);
     }
-    if queue.and_then(|queue| queue.modes().next()).is_some_and(|first| !first.mixes_with(entry.mode)) {
+    let guard = reader.guard();
+    let is_guarded = guard.zip(queue).is_some_and(|(guard, queue)| queue.is_guarded_by(reader, guard));
+    let mode_in_use = queue.and_then(|queue| queue.modes().nth(is_guarded.into()));
+    if mode_in_use.is_some_and(|mode| !mode.mixes_with(entry.mode)) {
         return Err(CommandError::Argument(
             "the lock is in use with another number of permits, or with none",
         ));
     }
-    let is_granted = queue.is_none_or(|queue| queue.grants(entry.mode));
+    let is_granted = guard.is_none() && queue.is_none_or(|queue| queue.grants(entry.mode));
     let mut state = Writer::of(exec);
     if !is_granted && !may_queue {
         state.finish_lock_request(id, session, number);
         exec.reply.null();
         return Ok(());
     }
+    if let Some(guard) = guard.filter(|_| !is_guarded) {
+        put_guard_first(&mut state, guard, key);
+    }
     let token = state.unique_revision();
-    let pairs = ItemsBuf::from_iter([&encode_score(token as f64)[..], &entry.member()]);
-    state.change_key(Effect::Score { key, pairs: pairs.items() });
-    let pairs =
-        ItemsBuf::from_iter([&number.to_be_bytes()[..], &encode(&OwnEntry { token, key: key.into() })]);
-    state.change(Effect::HashSet { key: &state.name(LOCK_ENTRIES, &id.to_be_bytes()), pairs: pairs.items() });
+    join_queue(&mut state, id, &entry, OwnEntry { token, key: key.into() });
     if is_granted {
         state.track(key, tracked, None, true);
     }
     exec.reply.integer(if is_granted { token as i64 } else { 0 });
     Ok(())
+}
+
+fn join_queue(state: &mut Writer<'_>, id: u64, entry: &Entry<'_>, own: OwnEntry) {
+    let pairs = ItemsBuf::from_iter([&encode_score(own.token as f64)[..], &entry.member()]);
+    state.change_key(Effect::Score { key: &own.key, pairs: pairs.items() });
+    let pairs = ItemsBuf::from_iter([&entry.number.to_be_bytes()[..], &encode(&own)]);
+    state.change(Effect::HashSet { key: &state.name(LOCK_ENTRIES, &id.to_be_bytes()), pairs: pairs.items() });
+}
+
+/// Makes the guard the only holder of a lock, so that its end wakes the waiters.
+fn put_guard_first(state: &mut Writer<'_>, guard: u64, key: &[u8]) {
+    let number = state.unique_revision();
+    let first_token = Queue::of(state.read(), key).and_then(Queue::first_token);
+    let token = first_token.map_or(number, |first| first.saturating_sub(1));
+    let session = session::text_of(state.slot, guard);
+    let entry =
+        Entry { session: session.as_bytes(), number, mode: Mode::Exclusive, label: Some(GUARD_LABEL) };
+    let tracked = state.read().tracked(key);
+    join_queue(state, guard, &entry, OwnEntry { token, key: key.into() });
+    state.track(key, tracked, None, true);
 }
 
 /// `CO.UNLOCK key session n`

@@ -1,18 +1,24 @@
 //! Resets of a slot's coordination state, when its keys change in a way that no event describes.
 //!
-//! A reset ends sessions and empties the history, so holders get `NOSESSION` and watchers get `COMPACTED`. The revision
-//! stays, so versions and tokens still grow. A flush or swap leaves out what is [`Spared`].
+//! A reset empties the history, so watchers get `COMPACTED`. The revision stays, so versions and tokens still grow. No reset frees a lock,
+//! because its holder would not know: a flush or swap leaves out what is [`Spared`], and a loss revokes the sessions.
+
+use std::collections::BTreeMap;
 
 use carousel_protocol::{Database, SlotId};
 
-use super::session::sessions_of;
+use super::relocation::is_stray_session;
+use super::session::{guard_number, sessions_of};
 use super::spared::Spared;
 use super::state::{HEAD, HISTORY, Head, Reader, Writer};
 use crate::Now;
 use crate::data::exec::Exec;
 use crate::effect::{Effect, EffectSink, parse_reserved_copy};
-use crate::keyspace::coordination::transaction_items;
+use crate::keyspace::coordination::{SessionId, transaction_items};
 use crate::keyspace::tables::Tables;
+
+/// The ttl that lost sessions are taken to have had, if their database has no other. It is the default of the libraries.
+const LOST_TTL_MS: u32 = 10_000;
 
 /// The epoch of the last lossy recovery that the slot's state has been reset for. `None` if it has no state.
 pub fn loss_epoch_of(tables: &Tables, slot: SlotId) -> Option<u64> {
@@ -28,7 +34,7 @@ pub fn reset_after_loss(
     loss_epoch: u64,
 ) {
     let mut state = Writer { tables, effects, now, slot, database: Database::MAIN };
-    end_sessions(&mut state);
+    revoke_after_loss(&mut state);
     let head = Head { loss_epoch, ..head_after_reset(&mut state) };
     empty_history(&mut state, head);
 }
@@ -47,22 +53,35 @@ pub(in crate::data) fn reset_for_swap(exec: &mut Exec<'_>, spared: &Spared, data
     let mut state = Writer { slot: spared.slot, ..Writer::of(exec) };
     let is_swapped = |database| databases.contains(&database);
     // Ephemeral keys must not reach the other database, where no session would remove them.
-    for (id, _) in sessions_of(state.tables, state.slot).into_iter().filter(|(id, _)| is_swapped(id.database))
-    {
+    for id in &spared.sessions {
         state.database = id.database;
-        match spared.has_session(id) {
-            true => state.remove_ephemeral_keys(id.revision),
-            false => state.end_session(id.revision),
-        }
+        state.remove_ephemeral_keys(id.revision);
     }
     spared.remove_queues(&mut state);
     forget(&mut state, &is_swapped, spared);
 }
 
-fn end_sessions(state: &mut Writer<'_>) {
-    for (id, _) in sessions_of(state.tables, state.slot) {
+/// A waiting entry stays too, because its grant may be among the lost writes. So may a heartbeat, and a whole session with its locks.
+fn revoke_after_loss(state: &mut Writer<'_>) {
+    let mut longest_ttls = BTreeMap::<Database, u32>::new();
+    for (id, ttl_ms) in sessions_of(state.tables, state.slot) {
         state.database = id.database;
-        state.end_session(id.revision);
+        state.revoke(id.revision);
+        state.restart_timer(id.revision, ttl_ms);
+        let longest = longest_ttls.entry(id.database).or_default();
+        *longest = ttl_ms.max(*longest);
+    }
+    state.read().events_after(0, |event| {
+        longest_ttls.entry(event.database).or_insert(LOST_TTL_MS);
+        true
+    });
+    for (database, ttl_ms) in longest_ttls {
+        let guard = SessionId { slot: state.slot, database, revision: guard_number(state.slot) };
+        // A stray has no timer.
+        if !is_stray_session(state.tables, guard) {
+            state.database = database;
+            state.open_guard(ttl_ms);
+        }
     }
 }
 

@@ -61,6 +61,10 @@ pub(super) struct Owner {
 }
 
 impl Session {
+    fn new(ttl_ms: u32) -> Self {
+        Self { ttl_ms, acknowledged: 0, reply_bytes: 0, finished_locks: Vec::new() }
+    }
+
     pub(super) fn is_acknowledged(&self, number: u64) -> bool {
         number <= self.acknowledged
     }
@@ -93,6 +97,11 @@ impl Session {
 /// The slot of the key that has opened a session. `None` if the session is pinned.
 pub(super) fn natural_slot_of(number: u64) -> Option<SlotId> {
     SlotId::new((number % u64::from(SlotId::COUNT)) as u16).filter(|_| number & MOVABLE != 0)
+}
+
+/// No client's session has this number, because no revision is 0.
+pub(super) fn guard_number(slot: SlotId) -> u64 {
+    MOVABLE | u64::from(slot.get())
 }
 
 /// The id of a session in this slot, as clients see it.
@@ -215,8 +224,9 @@ impl<'a> Reader<'a> {
         self.structure(&self.name(SESSION, &id.to_be_bytes()))
     }
 
-    pub(super) fn outlives_flush(self, id: u64) -> bool {
-        self.structure(&self.name(NO_FLUSH, &id.to_be_bytes())).unwrap_or(false)
+    /// The number of the database's guard, while it has one in this slot. See [`Writer::open_guard`].
+    pub(super) fn guard(self) -> Option<u64> {
+        Some(guard_number(self.slot)).filter(|id| self.session(*id).is_some())
     }
 
     pub(super) fn is_revoked(self, id: u64) -> bool {
@@ -268,6 +278,34 @@ impl Writer<'_> {
         self.tables.coordination.timers.push((id, change));
     }
 
+    /// Makes a session refuse all requests. Its timer runs on, so it ends as if its client had died.
+    pub(super) fn revoke(&mut self, id: u64) {
+        if self.read().is_revoked(id) {
+            return;
+        }
+        self.store(&self.name(REVOKED, &id.to_be_bytes()), &true);
+        for (number, _) in lock::entries_of(self.read(), id) {
+            let name = lock::grant_name(self.read(), id, number);
+            self.effects.wake_coordination(self.slot, Some(&name));
+        }
+    }
+
+    /// Gives a session its whole ttl, as a heartbeat does.
+    pub(super) fn restart_timer(&mut self, id: u64, ttl_ms: u32) {
+        if self.read().time_left_ms(id).is_some() {
+            self.remove(&self.name(TIME_LEFT, &id.to_be_bytes()));
+        }
+        self.change_timer(id, TimerChange::Restart(ttl_ms));
+    }
+
+    /// Opens the *guard*: a revoked session that stands for the holders whose grants were lost. No lock is granted until it ends.
+    pub(super) fn open_guard(&mut self, ttl_ms: u32) {
+        let id = guard_number(self.slot);
+        self.store_session(id, &Session::new(ttl_ms));
+        self.revoke(id);
+        self.restart_timer(id, ttl_ms);
+    }
+
     pub(super) fn remove_ephemeral_keys(&mut self, id: u64) {
         for key in self.read().ephemeral_keys(id) {
             let Some(tracked) = self.read().tracked(&key) else { continue };
@@ -309,7 +347,7 @@ pub(super) fn open(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     let mut state = Writer::of(exec);
     let revision = state.unique_revision();
     let id = MOVABLE | ((revision << SLOT_BITS) % MOVABLE) | u64::from(key_slot(argv.get(1)).get());
-    state.store_session(id, &Session { ttl_ms, acknowledged: 0, reply_bytes: 0, finished_locks: Vec::new() });
+    state.store_session(id, &Session::new(ttl_ms));
     if no_flush.is_some() {
         state.store(&state.name(NO_FLUSH, &id.to_be_bytes()), &true);
     }
@@ -332,12 +370,8 @@ pub(super) fn ping(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
         reserve(exec, [])?;
         acknowledgement.store(&mut Writer::of(exec), id, None);
     }
-    if Reader::of(exec).time_left_ms(id).is_some() {
-        // The reply waits for this record, so no later primary uses the old time. A full log must not fail the heartbeat.
-        let mut state = Writer::of(exec);
-        state.remove(&state.name(TIME_LEFT, &id.to_be_bytes()));
-    }
-    Writer::of(exec).change_timer(id, TimerChange::Restart(ttl_ms));
+    // The reply waits for any record of this, so no later primary uses an old time. A full log must not fail the heartbeat.
+    Writer::of(exec).restart_timer(id, ttl_ms);
     exec.reply.integer(ttl_ms.into());
     Ok(())
 }
@@ -363,14 +397,13 @@ pub(super) fn close(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     Ok(())
 }
 
-/// Makes the session refuse all requests. Its timer runs on, so it ends as if its client had died. Replies with its ttl.
+/// Replies with the session's ttl.
 fn revoke(exec: &mut Exec<'_>, id: u64) -> Outcome {
     let reader = Reader::of(exec);
     let ttl_ms = reader.session(id).map(|session| session.ttl_ms);
     if ttl_ms.is_some() && !reader.is_revoked(id) {
         reserve(exec, [])?;
-        let mut state = Writer::of(exec);
-        state.store(&state.name(REVOKED, &id.to_be_bytes()), &true);
+        Writer::of(exec).revoke(id);
     }
     exec.reply.integer(ttl_ms.unwrap_or(0).into());
     Ok(())

@@ -1,15 +1,15 @@
-//! What a flush or `SWAPDB` spares in one slot: the `NOFLUSH` sessions, with their request numbers and lock entries.
+//! What a flush or `SWAPDB` spares in one slot: the sessions, with their request numbers and lock entries.
 //!
-//! A lock's queue is a user's key, and goes with its table. The same record writes the spared entries again. So a flush needs
+//! A lock's queue is a user's key, and goes with its table. The same record writes the queue again. So a flush needs
 //! no new kind of effect, and its time still does not depend on the number of plain keys.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use carousel_protocol::{Database, SlotId};
 
-use super::lock::{self, Remainder};
+use super::lock::{self, Queue, QueueCopy};
 use super::session::sessions_of;
-use super::state::{EPHEMERAL_KEYS, Reader, SESSION, SESSION_KINDS, Writer};
+use super::state::{EPHEMERAL_KEYS, Reader, SESSION_KINDS, Writer};
 use crate::data::exec::Exec;
 use crate::effect::Effect;
 use crate::keyspace::coordination::{SessionId, TRACKED, state_name};
@@ -25,6 +25,7 @@ const NAME_COPIES: usize = 7;
 /// The sessions and locks of one slot that outlive a flush.
 pub(in crate::data) struct Spared {
     pub(super) slot: SlotId,
+    pub(super) sessions: Vec<SessionId>,
     /// The names of the items of coordination state that stay.
     items: BTreeSet<Vec<u8>>,
     locks: Vec<SparedLock>,
@@ -33,45 +34,37 @@ pub(in crate::data) struct Spared {
 struct SparedLock {
     database: Database,
     key: Vec<u8>,
-    queue: Remainder,
+    queue: QueueCopy,
 }
 
 impl Spared {
-    /// Finds the `NOFLUSH` sessions of those databases that `is_affected` accepts. Changes nothing.
+    /// Finds the sessions of those databases that `is_affected` accepts. Changes nothing.
     pub(in crate::data) fn of(tables: &Tables, slot: SlotId, is_affected: &dyn Fn(Database) -> bool) -> Self {
+        let all = sessions_of(tables, slot).into_iter().map(|(id, _)| id);
+        let sessions = Vec::from_iter(all.filter(|id| is_affected(id.database)));
         let mut items = BTreeSet::new();
-        let mut tokens = BTreeMap::<_, BTreeSet<u64>>::new();
-        for (SessionId { database, revision, .. }, _) in sessions_of(tables, slot) {
+        let mut locks = Vec::new();
+        for &SessionId { database, revision, .. } in &sessions {
             let reader = Reader { tables, slot, database };
-            if !is_affected(database) || !reader.outlives_flush(revision) {
-                continue;
-            }
             for kind in SESSION_KINDS.into_iter().filter(|kind| *kind != EPHEMERAL_KEYS) {
                 items.insert(reader.name(kind, &revision.to_be_bytes()));
             }
             for (_, entry) in lock::entries_of(reader, revision) {
-                tokens.entry((database, entry.key)).or_default().insert(entry.token);
+                if let Some(queue) = Queue::of(reader, &entry.key)
+                    && items.insert(state_name(TRACKED, database, &entry.key))
+                {
+                    locks.push(SparedLock { database, key: entry.key, queue: queue.copy() });
+                }
             }
         }
-        let mut locks = Vec::new();
-        for ((database, key), tokens) in tokens {
-            if let Some(queue) = Remainder::of(Reader { tables, slot, database }, &key, &tokens) {
-                items.insert(state_name(TRACKED, database, &key));
-                locks.push(SparedLock { database, key, queue });
-            }
-        }
-        Self { slot, items, locks }
+        Self { slot, sessions, items, locks }
     }
 
     pub(super) fn has_item(&self, name: &[u8]) -> bool {
         self.items.contains(name)
     }
 
-    pub(super) fn has_session(&self, id: SessionId) -> bool {
-        self.has_item(&state_name(SESSION, id.database, &id.revision.to_be_bytes()))
-    }
-
-    /// The most that sparing adds to the record: the locks, and the removal of the other items one by one.
+    /// The most that sparing adds to the record: the locks, the removal of the other items one by one, and the revocations.
     pub(in crate::data) fn log_bytes(&self, tables: &Tables) -> usize {
         if self.items.is_empty() {
             return 0;
@@ -79,7 +72,7 @@ impl Spared {
         let items = tables.table(self.slot, Database::RESERVED).iter();
         let removals: usize = items.map(|item| EFFECT_BYTES + item.key().len()).sum();
         let bytes_of = |lock: &SparedLock| LOCK_BYTES + NAME_COPIES * lock.key.len() + lock.queue.bytes;
-        removals + self.locks.iter().map(bytes_of).sum::<usize>()
+        removals + self.sessions.len() * EFFECT_BYTES + self.locks.iter().map(bytes_of).sum::<usize>()
     }
 
     /// Removes the locks' keys, so that a swap does not carry them to the other database.
@@ -96,10 +89,13 @@ impl Spared {
             let mut state = Writer { slot: self.slot, database: *database, ..Writer::of(exec) };
             state.change_key(Effect::Score { key, pairs: queue.pairs.items() });
             state.add_to_index(key);
-            if queue.has_other_holders {
-                let tracked = state.read().tracked(key);
-                state.track(key, tracked, None, true);
-            }
+        }
+    }
+
+    /// Revokes the sessions. Their locks stay taken until they expire.
+    pub(in crate::data) fn revoke(&self, exec: &mut Exec<'_>) {
+        for id in &self.sessions {
+            Writer { slot: self.slot, database: id.database, ..Writer::of(exec) }.revoke(id.revision);
         }
     }
 

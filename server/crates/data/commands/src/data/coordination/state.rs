@@ -11,9 +11,9 @@
 //! | `k` | a key | string | [`Tracked`] |
 //! | `i` | a database | sorted set | the tracked keys that have a hash tag, all with score 0, for prefix reads |
 //! | `s` | a session | string | `Session` |
-//! | `f` | a session | string | `true`, only if it was opened with `NOFLUSH` |
+//! | `f` | a session | string | `true`, only if it was opened with `NOFLUSH`. Only a primary of the last release reads it. |
 //! | `q` | a session | string | the milliseconds that it has left, only if it has not been heard since its timer was restarted |
-//! | `v` | a session | string | `true`, only if it was revoked by `CO.CLOSE ... AFTERTTL` |
+//! | `v` | a session | string | `true`, only if it was revoked |
 //! | `a` | a session | string | `Owner`, only if `CO.OPEN` has named any part of it |
 //! | `e` | a session | set | the names of its ephemeral keys |
 //! | `l` | a session | hash | request number (8 bytes, big-endian) to `OwnEntry` |

@@ -122,7 +122,9 @@ impl CoordinationWait {
     pub fn is_over(&self, argv: Argv<'_>, tables: &Tables, effects: &EffectSink, now_ms: u64) -> bool {
         let reader = self.reader(tables);
         match &self.until {
-            Until::Grant { session, number } => !lock::is_queued(reader, *session, *number),
+            Until::Grant { session, number } => {
+                !lock::is_queued(reader, *session, *number) || reader.is_revoked(*session)
+            }
             Until::Event(watch) => {
                 watch.news(reader, effects) != News::Nothing
                     || watch::Request::parse(argv)

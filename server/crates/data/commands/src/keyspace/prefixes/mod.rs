@@ -60,7 +60,7 @@ pub(crate) fn start_of_listed_keys<'a>(spec: &CommandSpec, argv: Argv<'a>) -> &'
 }
 
 /// What all keys begin with that match a glob pattern.
-pub(crate) fn start_of_pattern(pattern: &[u8]) -> &[u8] {
+pub fn start_of_pattern(pattern: &[u8]) -> &[u8] {
     pattern.split(|byte| b"*?[\\".contains(byte)).next().unwrap_or_default()
 }
 

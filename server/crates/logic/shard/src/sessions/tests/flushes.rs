@@ -1,4 +1,4 @@
-//! Sessions with `NOFLUSH`.
+//! What flushes and lost writes do to sessions.
 
 use super::*;
 
@@ -9,12 +9,9 @@ fn holders_waiters_and_stored_replies_outlive_each_kind_of_flush() {
     for flush in FLUSHES {
         let mut node = Node::new();
         node.check(
-            "CO.OPEN {a} 9000 NOFLUSH => $s
-             CO.OPEN {a} 9000 => $plain
+            "CO.OPEN {a} 9000 => $s
              CO.OPEN {a} 9000 noflush => $w
              CO.LOCK {a}l $s 1 LABEL me => $t
-             CO.LOCK {a}l $plain 1 QUEUE => 0
-             CO.LOCK {a}other $plain 2 => _
              CO.PUT {a}e VALUE v SESSION $s => [ 1 _ {a}e ]
              CO.EXEC {a} ONCE $s 2 DO 2 INCR {a}n => [ 1 $r [ 1 ] ]",
         );
@@ -24,7 +21,7 @@ fn holders_waiters_and_stored_replies_outlive_each_kind_of_flush() {
         node.check(
             "CO.EXEC {a} ONCE $s 2 DO 2 INCR {a}n => [ 1 $r [ 1 ] ]
              KEYS * => [ {a}l ]
-             CO.PING {a} $plain => -NOSESSION
+             CO.PING {a} $s => 9000
              CO.GET {a} PREFIX => [ _ [ [ {a}l $t $t nil [ [ $t $s exclusive me ] ] ] ] ]
              DEL {a}l => -WRONGTYPE
              CO.EXEC {a} IF {a}l HELD $t DO 4 CO.PUT {a}e VALUE durable => [ 1 _ [ [ 1 _ {a}e ] ] ]
@@ -33,18 +30,6 @@ fn holders_waiters_and_stored_replies_outlive_each_kind_of_flush() {
         );
         node.check_served("1 $next");
         assert!(node.names["$next"] > node.names["$t"]);
-    }
-}
-
-#[test]
-fn a_waiter_gets_the_lock_of_a_holder_that_the_flush_ends() {
-    for flush in FLUSHES {
-        let mut node = Node::new();
-        node.check("CO.OPEN {a} 9000 => $plain\nCO.LOCK {a}l $plain 1 => $t\nCO.OPEN {a} 9000 NOFLUSH => $w");
-        node.block(1, "CO.LOCK {a}l $w 1 BLOCK 0");
-        assert_eq!(node.run(flush), "OK");
-        node.check_served("1 $next");
-        node.check("CO.GET {a}l => [ _ [ [ {a}l $version $t nil [ [ $next $w exclusive nil ] ] ] ] ]");
     }
 }
 
@@ -84,18 +69,65 @@ fn a_swap_leaves_a_key_with_the_name_of_a_lock_where_it_is() {
 }
 
 #[test]
-fn endsessions_ends_them_and_bad_options_change_nothing() {
+fn endsessions_revokes_them_and_their_locks_stay_taken_for_the_ttl() {
     for flush in ["FLUSHDB ENDSESSIONS", "FLUSHALL endsessions"] {
         let mut node = Node::new();
         node.check(
             "CO.OPEN {a} 9000 NOFLUSH NOFLUSH => -ERR
              CO.OPEN {a} 9000 FLUSH => -ERR
-             CO.OPEN {a} 9000 NOFLUSH => $s
+             CO.OPEN {a} 1000 => $s
+             CO.OPEN {a} 1000 => $w
              CO.LOCK {a}l $s 1 => $t
-             FLUSHALL ENDSESSIONS NOW => -ERR",
+             FLUSHALL ENDSESSIONS NOW => -ERR
+             CO.PING {a} $s => 1000",
         );
+        node.block(1, "CO.LOCK {a}l $w 1 BLOCK 0");
         assert_eq!(node.run(flush), "OK");
-        node.check("CO.PING {a} $s => -NOSESSION\nDBSIZE => 0");
-        assert_eq!(node.state_len(), 1);
+        node.check_served("1 -NOSESSION");
+        node.check("CO.PING {a} $s => -NOSESSION\nCO.CLOSE {a} $s => 0\nCO.OPEN {a} 9000 => $rival");
+        node.block(2, "CO.LOCK {a}l $rival 1 BLOCK 0");
+        node.pass(900);
+        node.check_served("");
+        node.pass(200);
+        node.check_served("2 $next");
     }
+}
+
+#[test]
+fn after_a_loss_no_lock_is_granted_for_the_longest_ttl() {
+    let mut node = Node::new();
+    node.check(
+        "CO.OPEN {a} 1000 => $short
+         CO.OPEN {a} 3000 => $long
+         CO.LOCK {a}held $short 1 PERMITS 2 => $t",
+    );
+    node.restart(false);
+    node.check(
+        "CO.PING {a} $long => -NOSESSION
+         CO.OPEN {a} 9000 => $rival
+         CO.LOCK {a}lost $rival 1 => nil
+         EXISTS {a}lost => 0",
+    );
+    node.block(1, "CO.LOCK {a}held $rival 2 PERMITS 2 BLOCK 0");
+    node.block(2, "CO.LOCK {a}held $rival 3 PERMITS 2 BLOCK 0");
+    node.block(3, "CO.LOCK {a}lost $rival 4 BLOCK 0");
+    node.check("CO.LOCK {a}held $rival 5 PERMITS 3 => -ERR");
+    node.pass(2900);
+    node.check_served("");
+    node.pass(200);
+    assert_eq!(node.shard.blocked.take_served().len(), 3);
+    node.check("CO.LOCK {a}new $rival 6 => $next\nCO.CLOSE {a} $rival => 1\nDBSIZE => 0");
+    assert_eq!(node.state_len(), 2, "the head and the history remain");
+}
+
+#[test]
+fn a_loss_holds_locks_back_although_no_session_is_left() {
+    let mut node = Node::new();
+    node.check("CO.OPEN {a} 1000 => $s\nCO.LOCK {a}l $s 1 => $t\nCO.CLOSE {a} $s => 1");
+    node.restart(false);
+    node.check("CO.OPEN {a} 60000 => $rival");
+    node.pass(9900);
+    node.check("CO.LOCK {a}l $rival 1 => nil");
+    node.pass(200);
+    node.check("CO.LOCK {a}l $rival 2 => $next");
 }

@@ -154,7 +154,9 @@ fn an_event_ends_only_the_watches_on_its_key_and_its_prefixes() {
 #[test]
 fn a_flush_ends_a_quiet_watch_even_if_the_history_was_empty() {
     let mut node = Node::new();
-    node.check("CO.OPEN {a} 9000 => _\nCO.GET {a}k => [ $start [ ] ]");
+    node.check("CO.PUT {a}other VALUE v => [ 1 _ {a}other ]");
+    node.restart(false);
+    node.check("CO.GET {a}k => [ $start [ ] ]");
     node.block(1, "CO.WATCH {a}k $start BLOCK 0");
     node.check("FLUSHDB => OK");
     node.check_served("1 -COMPACTED");

@@ -199,13 +199,13 @@ fn the_metrics_count_each_lock_once_although_a_pass_takes_several_steps() {
     let mut node = Node::new();
     for lock in 0..300 {
         for mode in ["SHARED", "SHARED", "QUEUE"] {
-            let session = node.run(&format!("CO.OPEN l{lock} 600000"));
+            let session = node.run(&format!("CO.OPEN l{lock} 60000"));
             node.run(&format!("CO.LOCK l{lock} {session} 1 {mode}"));
         }
     }
     node.pass(1000);
     assert_eq!(node.shard.stats().lock_counts(), carousel_commands::LockCounts { held: 300, waiters: 300 });
-    node.check("FLUSHALL => OK");
-    node.pass(1500);
+    node.check("FLUSHALL ENDSESSIONS => OK");
+    node.pass(61_000);
     assert_eq!(node.shard.stats().lock_counts(), carousel_commands::LockCounts::default());
 }

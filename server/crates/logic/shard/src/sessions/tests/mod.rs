@@ -218,7 +218,7 @@ fn a_session_is_not_timed_while_a_transaction_keeps_its_heartbeats_waiting() {
 }
 
 #[test]
-fn a_start_that_may_have_lost_writes_ends_sessions_and_empties_the_history() {
+fn a_start_that_may_have_lost_writes_revokes_sessions_and_empties_the_history() {
     for is_tick_first in [true, false] {
         let mut node = Node::new();
         node.check("CO.OPEN {a} 9000 => $s\nCO.LOCK {a}l $s 1 => $t\nCO.PUT {a}k VALUE v => [ 1 $v {a}k ]");
@@ -228,7 +228,7 @@ fn a_start_that_may_have_lost_writes_ends_sessions_and_empties_the_history() {
             false => assert_eq!(node.run("CO.PING {a} $s"), "-NOSESSION"),
         }
         node.check(
-            "EXISTS {a}l => 0
+            "EXISTS {a}l => 1
              CO.PING {a} $s => -NOSESSION
              CO.WATCH {a}k $v => -COMPACTED
              CO.GET {a}k => [ $r [ [ {a}k $v $v nil v ] ] ]
@@ -249,21 +249,22 @@ fn a_flush_resets_only_its_database_and_keeps_the_revision() {
          CO.WATCH {a}l $t => [ _ [ ] ]
          CO.OPEN {a} 9000 => $other
          CO.LOCK {a}l $other 1 => $t1
-         FLUSHDB => OK
+         FLUSHDB ENDSESSIONS => OK
          CO.PING {a} $other => -NOSESSION",
     );
     node.database = Database::MAIN;
     node.check("CO.LOCK {a}l $s 1 => $t\nCO.GET {a}none => [ $r [ ] ]");
     node.check_served("");
     node.block(2, "CO.WATCH {a}none $r BLOCK 0");
-    node.check("FLUSHALL => OK");
+    node.check("FLUSHALL ENDSESSIONS => OK");
     node.check_served("2 -COMPACTED 1 -NOSESSION");
-    assert_eq!(node.state_len(), 1);
+    node.pass(9100);
+    assert_eq!(node.state_len(), 2, "the head and the history remain");
     // The clock goes back.
     node.now.unix_ms = 5;
     node.check("CO.OPEN {a} 9000 => $again\nCO.LOCK {a}l $again 1 => $t2\nDBSIZE => 1");
     assert!(node.names["$t2"] > node.names["$t1"]);
-    node.check("CO.PUT {a}k VALUE v => [ 1 _ {a}k ]\nSWAPDB 0 1 => OK\nCO.PING {a} $again => -NOSESSION");
+    node.check("CO.PUT {a}k VALUE v => [ 1 _ {a}k ]\nSWAPDB 0 1 => OK\nCO.PING {a} $again => 9000");
     node.database = Database::new(1).unwrap();
     node.check("KEYS * => [ {a}k ]\nCO.GET {a}k => [ _ [ [ {a}k -1 -1 nil v ] ] ]");
 }

@@ -79,7 +79,7 @@ impl Control {
     }
 
     /// The other members that are up, each with the number of its process.
-    pub(super) fn reachable_others(&self) -> BTreeMap<NodeId, u64> {
+    pub(crate) fn reachable_others(&self) -> BTreeMap<NodeId, u64> {
         let state = self.group.state().borrow().clone();
         let unreachable = self.group.unreachable().borrow().clone();
         let others =

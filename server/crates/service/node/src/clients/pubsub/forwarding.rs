@@ -2,13 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use carousel_protocol::{NodeId, ShardId};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::{Added, Assembly, Chunk, MapVersion, Message, Outbox, Part, PubSub, Sending};
+use super::{Added, Assembly, Chunk, MapVersion, Message, Missed, Outbox, Part, PubSub, Sending};
 
 /// Names an outbox of another node: that of a thread, or the one that its threads share.
 pub type Source = (NodeId, Option<ShardId>);
@@ -58,19 +57,15 @@ impl PubSub {
         messages: impl Iterator<Item = Message<'a>> + Clone,
     ) -> bool {
         let share_bytes = outboxes_bytes / self.state.read().outboxes.len().max(1);
-        let is_added = outbox.add_request(sending, messages.clone(), share_bytes);
-        if !is_added {
-            self.dropped.fetch_add(messages.count() as u64, Ordering::Relaxed);
-        }
-        is_added
+        outbox.add_request(sending, messages, share_bytes)
     }
 
     /// A chunk has been taken by its node, or is given up.
-    pub fn note_outcome(&self, outbox: &Outbox, part: &Part, is_taken: bool) {
+    pub fn note_outcome(&self, node: NodeId, outbox: &Outbox, part: &Part, is_taken: bool) {
         if is_taken {
             return outbox.note_answer();
         }
-        self.dropped.fetch_add(part.messages as u64, Ordering::Relaxed);
+        self.note_dropped(node, Missed::Messages, part.messages);
         if outbox.is_warning_due() {
             tracing::warn!("published messages are dropped until they can be forwarded again");
         }

@@ -8,6 +8,7 @@ mod batch;
 mod directory;
 mod duplicates;
 mod forwarding;
+mod losses;
 mod outbox;
 
 use std::cell::{Cell, RefCell};
@@ -19,9 +20,11 @@ pub use batch::{Added, Assembly, Chunk, Entry, decode_batch};
 use carousel_commands::{Case, glob_match};
 use carousel_protocol::resp::{ReplyWriter, Version};
 use carousel_protocol::{NodeId, ShardId, SlotId, key_slot};
+use carousel_runtime::clock;
 pub use directory::{Progress, Update};
 pub use duplicates::{Duplicates, MapVersion, PublicationId};
 pub use forwarding::Source;
+pub use losses::{Loss, Missed};
 pub use outbox::{Outbox, Part, Sending};
 use parking_lot::{Mutex, RwLock};
 use serde::{Deserialize, Serialize};
@@ -78,6 +81,7 @@ pub enum Forward<'a> {
 pub struct PubSub {
     state: RwLock<State>,
     forwarding: forwarding::Forwarding,
+    losses: losses::Losses,
     pub(crate) duplicates: Mutex<Duplicates>,
     /// Subscribers that were disconnected at their hard output limit.
     pub overflows: AtomicU64,
@@ -85,6 +89,8 @@ pub struct PubSub {
     pub dropped: AtomicU64,
     /// Keyspace events that were dropped because too many waited for their commit.
     pub events_dropped: AtomicU64,
+    /// Subscribers that were disconnected because they may have missed a message.
+    pub disconnections: AtomicU64,
 }
 
 type SubscribersByName = HashMap<Box<[u8]>, Vec<Arc<Client>>>;
@@ -101,6 +107,8 @@ struct State {
 
 struct Subscriber {
     client: Arc<Client>,
+    /// The monotonic time of its first subscription.
+    since_ns: u64,
     /// By kind.
     names: [BTreeSet<Box<[u8]>>; 3],
 }
@@ -140,7 +148,7 @@ impl PubSub {
             let is_event = matches!(forward, Forward::EventOf(_));
             FORWARDED.set(FORWARDED.get() + u64::from(is_wanted && !is_event));
             if is_wanted && !outbox.add(message, is_event, outboxes_bytes / state.outboxes.len()) {
-                self.dropped.fetch_add(1, Ordering::Relaxed);
+                self.note_dropped(*node, if is_event { Missed::Events } else { Missed::Messages }, 1);
                 if outbox.is_warning_due() {
                     tracing::warn!(
                         "dropping messages for node {node}: they are published faster than it takes them"
@@ -280,7 +288,7 @@ impl PubSub {
         is_denied: impl Fn(&Client, &[u8], bool) -> bool,
     ) {
         let state = self.state.read();
-        for (_, Subscriber { client, names }) in
+        for (_, Subscriber { client, names, .. }) in
             state.subscribers.range(only.map_or(0..=u64::MAX, |id| id..=id))
         {
             let has_denied =
@@ -294,7 +302,8 @@ impl PubSub {
 
 impl State {
     fn add(&mut self, client: &Arc<Client>, kind: Kind, name: &[u8]) {
-        let new = || Subscriber { client: client.clone(), names: Default::default() };
+        let new =
+            || Subscriber { client: client.clone(), since_ns: clock::now_ns(), names: Default::default() };
         let subscriber = self.subscribers.entry(client.id).or_insert_with(new);
         if !subscriber.names[kind as usize].insert(name.into()) {
             return;

@@ -159,6 +159,16 @@ impl ClientTracking {
         }
     }
 
+    /// Disconnects the tracking clients, and the connections that get their invalidations. Returns the number of the former.
+    pub fn disconnect_all(&self) -> usize {
+        let trackers = Vec::from_iter(self.trackers.lock().values().cloned());
+        for tracker in &trackers {
+            let receiver = tracker.redirect.lock().clone();
+            receiver.iter().chain([&tracker.client]).for_each(|client| client.kill());
+        }
+        trackers.len()
+    }
+
     /// Counts a report of changes on another node. Call it before their invalidations.
     pub fn note_report(&self) {
         self.reports.fetch_add(1, Ordering::SeqCst);

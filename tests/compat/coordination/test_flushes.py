@@ -1,6 +1,7 @@
 """Sessions that outlive a flush, on real nodes. The rules within one slot have unit tests in the shard."""
 
 import shutil
+import time
 from pathlib import Path
 
 import pytest
@@ -15,14 +16,15 @@ from ports import Client, ask, multi, primary_port
 
 pytestmark = pytest.mark.usefixtures("stop_servers")
 TTL_MS = 600_000
+SHORT_TTL_MS = 3000
 
 
 class Lock:
     """A lock with a holder and a waiter."""
 
-    def __init__(self, client, name):
+    def __init__(self, client, name, ttl_ms=TTL_MS):
         self.name = name
-        self.holder, self.waiter = (client.call("CO.OPEN", name, TTL_MS, "NOFLUSH") for _ in range(2))
+        self.holder, self.waiter = (client.call("CO.OPEN", name, ttl_ms) for _ in range(2))
         self.token = client.call("CO.LOCK", name, self.holder, 1)
         assert client.call("CO.LOCK", name, self.waiter, 1, "QUEUE") == 0
 
@@ -68,7 +70,7 @@ def test_a_stored_directory_keeps_its_locks_through_a_flush(tmp_path):
     shutil.unpack_archive(Path(__file__).parents[2] / "fixtures/no-flush/lone.tar.xz", node.directory, filter="data")
     with Client(node.start().port) as client:
         assert client.pipeline(["DBSIZE"], ["FLUSHALL"]) == [3, "OK"]
-        assert sorted(client.call("KEYS", "*")) == ["logged", "saved"]
+        assert sorted(client.call("KEYS", "*")) == ["logged", "plain", "saved"]
 
 
 @pytest.mark.parametrize("mode", [[], ["--standalone"]], ids=["sharded", "standalone"])
@@ -90,7 +92,10 @@ def test_locks_of_a_cluster_outlive_flushes_and_moves(tmp_path, mode):
         admin(node, "check", "--deep")
         for lock in locks:
             lock.pass_on(client)
-        assert client.pipeline(["FLUSHDB", "ENDSESSIONS"], ["DBSIZE"]) == ["OK", 0]
+        assert client.pipeline(["FLUSHDB", "ENDSESSIONS"], ["DBSIZE"]) == ["OK", len(locks)]
+        for lock in locks:
+            assert client.call("CO.PING", lock.name, lock.waiter).text.startswith("NOSESSION")
+            assert client.call("CO.LOCK", lock.name, client.call("CO.OPEN", lock.name, TTL_MS), 1) is None
 
 
 def test_cluster_admin_lock_has_one_holder_after_a_flush(tmp_path):
@@ -101,24 +106,28 @@ def test_cluster_admin_lock_has_one_holder_after_a_flush(tmp_path):
         assert harness.try_admin(node, "lock", "deploy", "--no-wait", "--", "true").returncode == 75
 
 
-def test_replace_ends_all_sessions(tmp_path):
+def test_replace_revokes_all_sessions_and_loads_when_their_ttl_has_passed(tmp_path):
     node = moments.lone(tmp_path)
     backup = tmp_path / "backup"
+    assert ask(node.port, "SET", "a", "stored") == "OK"
     admin(node, "backup", backup)
     with Client(node.port) as client:
-        for command, has_lock in [
-            (["restore", backup], True),
-            (["restore", backup], False),
-            (["import", "--rdb", backup / "data.rdb"], True),
-        ]:
-            session = Lock(client, "a").holder if has_lock else client.call("CO.OPEN", "a", TTL_MS, "NOFLUSH")
+        for command in ["restore", backup], ["import", "--rdb", backup / "data.rdb"]:
+            assert client.call("DEL", "a") == 1
+            began = time.monotonic()
+            session = Lock(client, "a", SHORT_TTL_MS).holder
             admin(node, *command, "--replace")
+            assert time.monotonic() >= began + SHORT_TTL_MS / 1000
             assert client.call("CO.PING", "a", session).text.startswith("NOSESSION")
-            assert client.call("DBSIZE") == 0
+            assert client.call("GET", "a") == "stored"
+
+        assert client.call("DEL", "a") == 1
+        without_locks = client.call("CO.OPEN", "a", TTL_MS)
+        admin(node, "restore", backup, "--replace")
+        assert client.call("CO.PING", "a", without_locks).text.startswith("NOSESSION")
 
 
-@pytest.mark.long
-def test_a_standby_follows_the_flush_and_its_promotion_ends_the_sessions(tmp_path):
+def test_a_standby_follows_the_flush_and_its_promotion_revokes_the_sessions(tmp_path):
     source, standby = moments.lone(tmp_path), moments.lone(tmp_path)
     with Client(source.port) as client, Program(tmp_path, standby, "standby", "--from", source.address) as program:
         lock = Lock(client, "a")
@@ -128,4 +137,6 @@ def test_a_standby_follows_the_flush_and_its_promotion_ends_the_sessions(tmp_pat
         eventually("the standby has the flush", lambda: sorted(ask(standby.port, "KEYS", "*")) == ["a", "later"])
         admin(standby, "standby", "--promote", "--stop-source")
     with Client(standby.port) as client:
-        assert Lock(client, "a").token > lock.token
+        assert client.call("CO.PING", "a", lock.holder).text.startswith("NOSESSION")
+        rival = client.call("CO.OPEN", "a", TTL_MS)
+        assert [client.call("CO.LOCK", name, rival, n) for n, name in enumerate(["a", "{a}lost"], 1)] == [None] * 2

@@ -9,6 +9,11 @@ class Databases(Trials):
     """Counters of two databases grow together, and a key that moves between them is in exactly one."""
 
     OTHER = 4
+    #: Needs the other database only after it has written.
+    MOVE_IN_SCRIPT = (
+        "local value = redis.call('GETDEL', KEYS[1]) redis.call('SELECT', ARGV[1]) "
+        "return value and redis.call('SET', KEYS[1], value)"
+    )
     successes_min = 5
 
     def __init__(self, scene: Scene) -> None:
@@ -39,7 +44,8 @@ class Databases(Trials):
         key = self.scene.new_key("moved")
         if not await self.execute([("SET", key, 1)]):
             return False
-        moved = await self.execute([("MOVE", key, self.OTHER)])
+        ways: list[Command] = [("MOVE", key, self.OTHER), ("EVAL", self.MOVE_IN_SCRIPT, 1, key, self.OTHER)]
+        moved = await self.execute([self.scene.dice.choice(ways)])
         if not isinstance(reply := await self.execute(self.on_both(("EXISTS", key))), list):
             return False
         assert reply[::2] == [0, 1] or (moved is None and reply[::2] == [1, 0]), f"MOVE {key} gives {moved} and {reply}"

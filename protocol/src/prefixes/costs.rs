@@ -10,8 +10,6 @@ use serde::{Deserialize, Serialize};
 pub struct ShardingCosts {
     /// The prefixes that are still spread, the costliest first.
     pub costs: Vec<PrefixCost>,
-    /// The number of scripts and functions that the cluster remembers, because they have left their slot after a write.
-    pub wide_scripts: u64,
 }
 
 /// The costs of one prefix. A request counts in full for each spread prefix that it uses.
@@ -32,8 +30,9 @@ pub struct PrefixCost {
     pub copied_bytes: u64,
     /// Those of the requests that have got the error `LIMIT`.
     pub limit_errors: u64,
-    /// The runs of scripts that have written, and have then been refused another slot.
-    pub partial_runs: u64,
+    /// Not counted. It keeps its place in the peer protocol of the last release.
+    #[serde(default)]
+    partial_runs: u64,
     /// The other spread prefixes of its scripts. They must return to the home together with this one.
     pub used_with: BTreeSet<String>,
 }
@@ -46,18 +45,12 @@ impl PrefixCost {
         self.scripts += other.scripts;
         self.copied_bytes += other.copied_bytes;
         self.limit_errors += other.limit_errors;
-        self.partial_runs += other.partial_runs;
         self.used_with.extend(other.used_with);
         self.used_with.remove(&self.prefix);
     }
 
-    /// The requests that have failed, wholly or in part.
-    pub fn failures(&self) -> u64 {
-        self.limit_errors + self.partial_runs
-    }
-
-    /// Orders prefixes by their costs: first by failures, and then by work, in which 16 KiB of copies equal one request.
+    /// Orders prefixes by their costs: first by `LIMIT` errors, and then by work, in which 16 KiB of copies equal one request.
     pub fn weight(&self) -> impl Ord + use<> {
-        (self.failures(), self.requests + self.scripts + (self.copied_bytes >> 14))
+        (self.limit_errors, self.requests + self.scripts + (self.copied_bytes >> 14))
     }
 }

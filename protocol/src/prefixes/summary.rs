@@ -63,10 +63,9 @@ pub struct TaggedScripts {
 pub struct PrefixUses {
     /// The digests of scripts and the names of functions.
     pub scripts: BTreeSet<String>,
-    /// One of those would fail after it has written, because it has used an undeclared key then.
-    pub fails_after_write: bool,
-    /// A script would fail in that way if a rule parted it from one of these prefixes.
-    pub fails_apart_from: BTreeSet<String>,
+    /// This and the next are not recorded. They keep their places in the peer protocol of the last release.
+    fails_after_write: bool,
+    fails_apart_from: BTreeSet<String>,
     /// One has used a command on all keys, which it could no longer.
     pub uses_all_keys: bool,
     /// The most that one run would copy between nodes.
@@ -83,8 +82,6 @@ impl PrefixUses {
     /// Adds those of another prefix.
     pub fn merge(&mut self, other: &Self) {
         self.scripts.extend(other.scripts.iter().cloned());
-        self.fails_after_write |= other.fails_after_write;
-        self.fails_apart_from.extend(other.fails_apart_from.iter().cloned());
         self.uses_all_keys |= other.uses_all_keys;
         self.copied_bytes = self.copied_bytes.max(other.copied_bytes);
         self.commands.extend(other.commands.clone());

@@ -1,5 +1,5 @@
 //! Commands on all keys of the cluster. Each slot is asked exactly once, at its primary. The slots are not asked at one
-//! moment, so these commands are not atomic.
+//! moment, so these commands are not atomic. Only a [flush](super::flush) is.
 
 use std::collections::BTreeMap;
 
@@ -13,6 +13,7 @@ use carousel_protocol::command_table::{CommandId, Merge};
 use carousel_protocol::resp::Version;
 use carousel_protocol::resp::number::parse_i64;
 use carousel_shard::command::OwnedCommand;
+use carousel_shard::feed::flush_cut::LAPSED;
 use carousel_shard::merge::merge;
 use carousel_shard::receipts::Ticket;
 use carousel_shard::slot_list::Found;
@@ -20,7 +21,7 @@ use futures::future::join_all;
 
 use crate::execute::reply_of;
 use crate::relay::message::{Call, Command, Response};
-use crate::relay::{Router, given_up};
+use crate::relay::{Retries, Router, given_up};
 
 /// A `SCAN` first asks for so many slots. While it finds too few keys, it goes on with ever more.
 const SCAN_SLOTS_FIRST: u16 = 16;
@@ -28,6 +29,34 @@ const SCAN_SLOTS_GROWTH: u16 = 8;
 
 fn slots_in(numbers: std::ops::Range<u16>, listed: &SlotMask) -> Vec<SlotId> {
     numbers.filter_map(SlotId::new).filter(|slot| listed.contains(*slot)).collect()
+}
+
+/// What the primaries have found, each with the slots that it was asked for.
+pub(super) type Findings<T> = Vec<(Vec<SlotId>, T)>;
+
+/// How far a command has got, over all its attempts.
+pub(super) struct Asking<'a> {
+    pub(super) retries: Retries<'a>,
+    /// The id with which a flush has closed the shards.
+    pub(super) cut: Option<u64>,
+    pub(super) may_have_run: bool,
+}
+
+impl<'a> Asking<'a> {
+    pub(super) fn new(router: &'a Router) -> Self {
+        Self { retries: router.retries(), cut: None, may_have_run: false }
+    }
+}
+
+pub(super) fn replies_of(found: Findings<Found>) -> Findings<Vec<u8>> {
+    let reply_of =
+        |(slots, found)| if let Found::Reply(reply) = found { Some((slots, reply.0)) } else { None };
+    found.into_iter().filter_map(reply_of).collect()
+}
+
+pub(super) fn merge_replies(how: Merge, version: Version, replies: Findings<Vec<u8>>) -> Vec<u8> {
+    let parts: Vec<_> = replies.into_iter().map(|(_, reply)| (reply, Vec::new())).collect();
+    merge(how, version, &parts)
 }
 
 impl Router {
@@ -41,34 +70,36 @@ impl Router {
         let reply = match command.spec.id {
             CommandId::Scan => self.scan(command, version, listed).await,
             CommandId::RandomKey => self.random_key(command, version, listed).await,
-            _ => self.replies(command, version, slots_in(0..SlotId::COUNT, listed)).await.map(|replies| {
-                let parts: Vec<_> = replies.into_iter().map(|(_, reply)| (reply, Vec::new())).collect();
-                merge(command.spec.merge, version, &parts)
-            }),
+            _ if is_flush(command.spec) => {
+                Box::pin(self.flush(command, version, &slots_in(0..SlotId::COUNT, listed))).await
+            }
+            _ => {
+                let replies = self.replies(command, version, slots_in(0..SlotId::COUNT, listed)).await;
+                replies.map(|replies| merge_replies(command.spec.merge, version, replies))
+            }
         };
         reply.unwrap_or_else(|text| reply_of(version, |out| out.error(&text)))
     }
 
-    /// What the primaries of these slots have found, each with the slots that it was asked for.
-    async fn ask_primaries(
+    /// Asks the primaries of these slots, until each slot has been served.
+    pub(super) async fn ask_primaries(
         &self,
         command: &OwnedCommand,
         version: Version,
         mut open: Vec<SlotId>,
-    ) -> Result<Vec<(Vec<SlotId>, Found)>, String> {
+        Asking { retries, cut, may_have_run }: &mut Asking<'_>,
+    ) -> Result<Findings<Found>, String> {
         let mut all = Vec::new();
-        let mut retries = self.retries();
         let mut reason = String::new();
         let flushes = is_flush(command.spec);
         let origin = self.unique_number();
-        let mut may_have_run = false;
-        let error = loop {
+        loop {
             let routes = self.routes();
             let mut by_target = BTreeMap::<_, Vec<_>>::new();
             for slot in std::mem::take(&mut open) {
                 match routes.target(slot) {
                     // A flush begins only if it can reach all slots.
-                    Ok(target) if !flushes || may_have_run || routes.are_complete => {
+                    Ok(target) if !flushes || *may_have_run || routes.are_complete => {
                         by_target.entry(target).or_default().push(slot)
                     }
                     _ => open.push(slot),
@@ -80,7 +111,11 @@ impl Router {
                 epoch: state.last_epoch,
             });
             let calls = by_target.iter().map(|(target, slots)| {
-                let list = Call::List { command: Command(command.clone(), version), slots: slots.clone() };
+                let command = Command(command.clone(), version);
+                let list = match *cut {
+                    Some(cut) => Call::Flush { command, slots: slots.clone(), cut },
+                    None => Call::List { command, slots: slots.clone() },
+                };
                 self.call_for(
                     slots[0],
                     *target,
@@ -97,34 +132,33 @@ impl Router {
                     Ok(Response::Listed { found: Some(Found::Reply(ref reply)), missed, .. })
                         if let [b'-', text @ ..] = &reply[..] =>
                     {
-                        may_have_run |= (1..slots.len()).contains(&missed.len());
+                        *may_have_run |= (1..slots.len()).contains(&missed.len());
                         error = Some(String::from_utf8_lossy(text.trim_ascii_end()).into());
                     }
                     Ok(Response::Listed { found, missed, reason: why }) => {
-                        may_have_run |= missed.len() < slots.len() || why.is_empty();
+                        *may_have_run |= missed.len() < slots.len() || why.is_empty();
+                        // Only a new cut can help.
+                        if why == LAPSED {
+                            error.get_or_insert_with(|| LAPSED.into());
+                        }
                         reason = if missed.is_empty() { reason } else { why };
                         open.extend(missed);
                         all.extend(found.map(|found| (slots, found)));
                     }
                     other => {
-                        may_have_run |= other.err().is_none_or(|lost| lost.is_uncertain);
+                        *may_have_run |= other.err().is_none_or(|lost| lost.is_uncertain);
                         open.extend(slots);
                     }
                 }
             }
             open.sort_unstable();
             match (error, open.iter().find(|slot| routes.target(**slot).is_err()).or(open.first())) {
-                (Some(error), _) => break error,
+                (Some(error), _) => return Err(error),
                 (None, None) => return Ok(all),
-                (None, Some(slot)) if !retries.pause().await => break given_up(*slot, &routes, reason),
+                (None, Some(slot)) if !retries.pause().await => return Err(given_up(*slot, &routes, reason)),
                 (None, Some(_)) => {}
             }
-        };
-        Err(if flushes && may_have_run {
-            format!("NOQUORUM The flush may have run in part ({error}), outcome unknown")
-        } else {
-            error
-        })
+        }
     }
 
     async fn replies(
@@ -132,10 +166,8 @@ impl Router {
         command: &OwnedCommand,
         version: Version,
         slots: Vec<SlotId>,
-    ) -> Result<Vec<(Vec<SlotId>, Vec<u8>)>, String> {
-        let reply_of =
-            |(slots, found)| if let Found::Reply(reply) = found { Some((slots, reply.0)) } else { None };
-        Ok(self.ask_primaries(command, version, slots).await?.into_iter().filter_map(reply_of).collect())
+    ) -> Result<Findings<Vec<u8>>, String> {
+        self.ask_primaries(command, version, slots, &mut Asking::new(self)).await.map(replies_of)
     }
 
     /// Draws a shard by its number of keys, and asks that one.
@@ -157,9 +189,8 @@ impl Router {
                 return Ok(null);
             };
             let replies = self.replies(command, version, sizes.swap_remove(drawn).0).await?;
-            let parts: Vec<_> = replies.into_iter().map(|(_, reply)| (reply, Vec::new())).collect();
             // Its keys may all have expired.
-            match merge(Merge::Any, version, &parts) {
+            match merge_replies(Merge::Any, version, replies) {
                 reply if reply == null => {}
                 reply => return Ok(reply),
             }
@@ -205,7 +236,10 @@ impl Router {
             };
             let mut stop = None::<u64>;
             let mut found_keys = Vec::new();
-            for (_, found) in self.ask_primaries(command, version, slots_in(asked, listed)).await? {
+            let mut asking = Asking::new(self);
+            for (_, found) in
+                self.ask_primaries(command, version, slots_in(asked, listed), &mut asking).await?
+            {
                 match found {
                     Found::Reply(error) => return Ok(error.0),
                     Found::Scanned { keys, visited, cursor } => {

@@ -9,6 +9,7 @@
 //! | `tracking`, `redirect` | client-side caching |
 
 pub(crate) mod commands;
+pub(crate) mod flush;
 pub(crate) mod key_counts;
 mod keyspace;
 pub(crate) mod redirect;

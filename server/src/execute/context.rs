@@ -3,6 +3,7 @@
 use std::rc::Rc;
 
 use carousel_protocol::SlotId;
+use carousel_shard::Refusal;
 use carousel_shard::command::Caller;
 
 use super::observe::Observer;
@@ -19,7 +20,7 @@ pub(crate) enum Keyspace {
     Copied(Box<Copies>),
 }
 
-/// What a script does when it names a slot that it may not use, before anything visible has happened.
+/// What a script does when it names a slot that it may not use, if it has had no effects or those can be undone.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Restart {
     /// The command gets an error.
@@ -39,10 +40,10 @@ pub(crate) struct Context {
     pub(super) restart: Restart,
     /// A command has written or published.
     pub(crate) has_effects: bool,
-    /// A script stops before its first write, and starts again on copies.
-    pub(crate) is_guarded: bool,
     /// A script has stopped, and is to [start again](Restart).
     pub(super) restarts_on: Option<SlotId>,
+    /// Why it has stopped, if that is not for another slot. The whole request is refused.
+    pub(crate) refusal: Option<Refusal>,
     pub(crate) messages: Collected,
 }
 
@@ -61,8 +62,8 @@ impl Context {
             keyspace,
             restart,
             has_effects: false,
-            is_guarded: false,
             restarts_on: None,
+            refusal: None,
             messages: Collected::default(),
         })
     }
@@ -75,6 +76,21 @@ impl Context {
         };
         transaction.caller = self.caller;
         transaction
+    }
+
+    /// Makes a relayed request on this slot undoable, unless it has had effects.
+    pub(crate) fn begin_undo(&mut self, slot: SlotId) {
+        // On a node without other members, a script in a sharded database takes further slots as it goes.
+        let has_one_slot = self.handle.has_other_members() || !self.caller.database.is_sharded();
+        if self.restart == Restart::ByRelay && has_one_slot && !self.has_effects {
+            self.transaction().begin_undo(slot);
+        }
+    }
+
+    /// See [`Transaction::is_undoable`].
+    #[inline]
+    pub(crate) fn is_undoable(&self) -> bool {
+        matches!(&self.keyspace, Keyspace::Stored(transaction) if transaction.is_undoable())
     }
 
     /// Whether the result will be discarded.

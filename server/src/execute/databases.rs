@@ -5,10 +5,6 @@ use carousel_shard::command::CommandRef;
 
 use crate::worker::ShardHandle;
 
-/// The error for a script that can no longer start again as such a transaction.
-pub(crate) const TOO_LATE_FOR_DATABASE: &str = "ERR This script has written or published, and cannot use other databases now. \
-    Spell out SELECT, MOVE or COPY in its redis.call, and use no command on all keys";
-
 /// Whether a command moves or copies a key into or out of an unsharded database.
 #[inline]
 pub(crate) fn crosses_databases(

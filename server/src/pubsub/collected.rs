@@ -1,7 +1,7 @@
 //! The messages of transactions and scripts. They are collected, and join a queue before the transaction lets go of its slots. So the
 //! queue has the order of the commits, and a message can wait for its commit.
 //!
-//! A relayed script in a sharded database skips that, unless its messages must wait.
+//! A relayed script in a sharded database skips the queue, unless its messages must wait. It sends them at its end.
 
 use carousel_cluster::planted::{Bug, is_planted};
 use carousel_node::clients::pubsub::{Forward, Message, PublicationId};
@@ -22,9 +22,25 @@ const COLLECTED_BYTES_MAX: usize = 32 << 20;
 pub(crate) struct Collected {
     commands: Vec<OwnedCommand>,
     bytes: usize,
+    /// Those of a relayed request join the queue of its slot.
+    needs_queue: bool,
+    has_sent_some: bool,
 }
 
 impl Collected {
+    /// Whether a relayed script has published so much that some messages could not wait for its end.
+    pub(crate) fn has_sent_some(&self) -> bool {
+        self.has_sent_some
+    }
+
+    fn send_to_all(&mut self, handle: &ShardHandle) {
+        for command in self.commands.drain(..) {
+            handle.node.publish(message_of(&command), Forward::ToAll);
+        }
+        self.bytes = 0;
+        self.has_sent_some = true;
+    }
+
     fn add(&mut self, command: OwnedCommand) {
         self.bytes += command.memory_bytes();
         self.commands.push(command);
@@ -91,15 +107,14 @@ impl Context {
         let may_await_commit =
             self.handle.settings().has_local_reads || self.handle.do_collected_messages_await_commits();
         let is_ordered = (command.database.lasting_home().is_some() || may_await_commit)
-            && self.handle.has_other_members()
-            && self.messages.bytes < COLLECTED_BYTES_MAX;
+            && self.handle.has_other_members();
         if let Keyspace::Copied(copies) = &mut self.keyspace {
-            copies.publish(command);
-        } else if is_ordered || !is_in_script {
-            self.messages.add(command);
-        } else {
-            self.has_effects = true;
-            node.publish(message_of(&command), Forward::ToAll);
+            return copies.publish(command);
+        }
+        self.messages.needs_queue |= is_ordered || !is_in_script;
+        self.messages.add(command);
+        if is_in_script && self.messages.bytes >= COLLECTED_BYTES_MAX {
+            self.messages.send_to_all(&self.handle);
         }
     }
 
@@ -130,8 +145,9 @@ impl Context {
     ///
     /// Messages with an `id` wait for the commit, because their client's node can send them again. A script's messages exist only here,
     /// so they leave together with its record, unless they [must wait](ShardHandle::do_collected_messages_await_commits).
-    pub(crate) fn finish_relayed(self, slot: SlotId, id: Option<PublicationId>) -> Finished {
-        if self.messages.commands.is_empty() {
+    pub(crate) fn finish_relayed(mut self, slot: SlotId, id: Option<PublicationId>) -> Finished {
+        if !self.messages.needs_queue || self.messages.commands.is_empty() {
+            self.messages.send_to_all(&self.handle);
             return Finished { waits: self.finish(), messages: None };
         }
         let awaits_commit = id.is_some() || self.handle.do_collected_messages_await_commits();
@@ -145,7 +161,7 @@ impl Context {
         id: Option<PublicationId>,
         awaits_commit: bool,
     ) -> Finished {
-        let Collected { commands, bytes } = std::mem::take(&mut self.messages);
+        let Collected { commands, bytes, .. } = std::mem::take(&mut self.messages);
         let (tell_waits, waits) = oneshot::channel();
         let (done, delivered) = oneshot::channel();
         let publication = Publication { queue, id, commands, waits, done };

@@ -71,17 +71,13 @@ impl Connection {
             }
         };
         let is_script = is_script(command.spec);
-        let is_guarded = description.traits.is_guarded;
         if is_script && let Some(own) = self.slot_for_direct_transaction(now, &description, command, &[]) {
-            let user = self.user_name();
-            let options =
-                (user.is_some() || is_guarded).then(|| Options { user, is_guarded, ..Options::default() });
+            let options = self.user_name().map(|user| Options { user: Some(user), ..Options::default() });
             return self.run_transaction_directly(now, &own, description.traits, command, options);
         }
         // `relay` fills the options with the user and the tracking that a script's commands need.
-        let has_options =
-            is_script && (is_guarded || self.session.login.limits.is_some() || self.observer.is_tracking());
-        let options = has_options.then(|| Options { is_guarded, ..Options::default() });
+        let has_options = is_script && (self.session.login.limits.is_some() || self.observer.is_tracking());
+        let options = has_options.then(Options::default);
         self.relay_in_batch(description, command.spec, command.argv, options);
         Ok(Begun::PassedOn)
     }

@@ -3,14 +3,14 @@
 use std::borrow::Cow;
 
 use carousel_commands::{home_of, slots_of_keys};
-use carousel_protocol::SlotId;
 use carousel_protocol::command_table::CommandId;
+use carousel_protocol::{Database, SlotId, has_hash_tag};
 use carousel_relay::{Description, Reach, Traits};
 use carousel_shard::command::CommandRef;
 
 use super::Router;
 use crate::execute::databases::crosses_databases;
-use crate::execute::script::{Program, needs_guard};
+use crate::execute::script::Program;
 use crate::plan::{is_script, reads_unnamed_keys};
 
 /// Describes a request. `commands` are data commands, queries and scripts. `watched` has the slots of watched keys.
@@ -27,7 +27,6 @@ pub(crate) fn describe<'a>(
     let mut traits = Traits::default();
     let mut names_all_keys = true;
     let mut has_script = false;
-    let mut has_coordination = false;
     // The slots that the keys of databases in a change of mode will have once the change has spread them.
     let mut spread_slots = Vec::new();
     for command in commands {
@@ -44,7 +43,6 @@ pub(crate) fn describe<'a>(
         names_all_keys &= home.is_some() || !reads_unnamed_keys(spec, argv);
         names_all_keys &= !crosses_databases(handle, command);
         traits.add(spec);
-        has_coordination |= spec.is_coordination();
         if !is_script(spec) {
             continue;
         }
@@ -52,19 +50,18 @@ pub(crate) fn describe<'a>(
         let mentions = program.mentions(argv);
         has_script = true;
         names_all_keys &= slots.len() > slots_before;
-        // A script that selects another database must start again on copies. At its primary, it could not once it or its
-        // transaction has written.
-        let may_select_too_late =
-            mentions.late_database && !program.is_read_only || mentions.database && traits.writes;
-        names_all_keys &= !(may_select_too_late && home.is_some());
         traits.needs_sources |= matches!(spec.id, CommandId::EvalSha | CommandId::EvalShaRo);
-        traits.may_widen |= mentions.other_keys && database.home().is_none();
-        if home.is_none()
-            && let Some(wide) = &router.routes().wide_scripts
-            && needs_guard(handle, wide, &program, command)
+        traits.may_widen |= mentions.other_keys && database.home().is_none() || mentions.database;
+        if program.may_leave_slot()
+            && (traits.writes || !program.is_read_only)
+            && !router.undoes_scripts_in(database)
         {
-            traits.is_guarded = true;
-            traits.may_widen = true;
+            // As a precaution, a script that is likely to leave its slot begins on copies.
+            let mut keys = argv.skip(3).iter().take(program.key_count);
+            let may_use_any_slot = database.is_sharded() && handle.may_cross_slots();
+            let computes_keys = mentions.other_keys && home.is_none() && !keys.all(has_hash_tag);
+            let may_select = mentions.database && !router.routes().unsharded.is_empty();
+            names_all_keys &= !(computes_keys && !may_use_any_slot || may_select);
         }
         if !program.is_read_only {
             traits.writes = true;
@@ -74,7 +71,7 @@ pub(crate) fn describe<'a>(
         }
     }
     if has_script && let [first, others @ ..] = &spread_slots[..] {
-        // In the home of a changing database, a script could meet a key that has left, after a write. On copies, it finds any key.
+        // In the home of a changing database, a script is likely to meet a key that has left. On copies, it finds any key.
         names_all_keys &= watched.is_empty() && others.iter().all(|slot| slot == first);
     }
     slots.dedup();
@@ -83,7 +80,13 @@ pub(crate) fn describe<'a>(
         _ if names_all_keys && !has_script => Reach::Slots(slots.into()),
         _ => Reach::Any,
     };
-    // Copies cannot serve a `CO.*` command on a script's key.
-    traits.is_guarded &= matches!(reach, Reach::Slot(_)) && !has_coordination;
     Ok(Description { reach, traits })
+}
+
+impl Router {
+    /// Whether a primary undoes a script that begins in this database and then needs another slot. One of the last release does not.
+    /// See also [`Context::begin_undo`](crate::execute::context::Context::begin_undo).
+    pub(crate) fn undoes_scripts_in(&self, database: Database) -> bool {
+        !self.routes().is_upgrading && (self.handle.has_other_members() || !database.is_sharded())
+    }
 }

@@ -12,6 +12,7 @@ use carousel_relay::report::{Report, Wanted};
 use carousel_search::{Part, Task};
 use carousel_shard::command::OwnedCommand;
 use carousel_shard::distributed::{Blob, Delivery, Step, resp_version};
+use carousel_shard::feed::flush_cut::{FlushAnswer, FlushStep};
 use carousel_shard::receipts::{Inquiry, Settled, Ticket};
 use carousel_shard::slot_list::Found;
 use serde::{Deserialize, Serialize};
@@ -87,6 +88,14 @@ pub(crate) enum Call {
     Messages(Option<ShardId>, Chunk),
     /// As `Messages`, which may have been sent before, from this version of the map on.
     RepeatedMessages(Option<ShardId>, Chunk, MapVersion),
+    /// A step of the flush with this id. The response is `FlushStep`.
+    FlushStep(u64, FlushStep),
+    /// As `List`, for the flush that has closed the shard with the id `cut`.
+    Flush {
+        command: Command,
+        slots: Vec<SlotId>,
+        cut: u64,
+    },
 }
 
 /// Tells a waiter that a key is ready, or why it has lost its place.
@@ -185,6 +194,7 @@ pub(crate) enum Response {
     Scope(Box<crate::all_nodes::scope::Answer>),
     /// For each request that the chunk completes: the subscriptions that its messages have matched. `None` if the chunk is refused.
     Delivered(Option<Vec<usize>>),
+    FlushStep(FlushAnswer),
 }
 
 /// A [`Response::Results`] that does not own its bytes.

@@ -66,7 +66,13 @@ pub(crate) async fn execute(handle: Rc<ShardHandle>, call: Call, mut origin: Ori
         Call::SettleOnCopies(inquiries, copies) => {
             Response::Settled(Box::pin(settle(&handle, &inquiries, Some(copies))).await)
         }
-        Call::List { command, slots } => Box::pin(list(&handle, command, slots, stamp())).await,
+        Call::List { command, slots } => Box::pin(list(&handle, command, slots, stamp(), None)).await,
+        Call::Flush { command, slots, cut } => {
+            Box::pin(list(&handle, command, slots, stamp(), Some(cut))).await
+        }
+        Call::FlushStep(id, step) => {
+            Response::FlushStep(crate::all_nodes::flush::serve_step(&handle, id, step))
+        }
         Call::Scope(question) => {
             Response::Scope(Box::new(Box::pin(crate::all_nodes::scope::serve(&handle, *question)).await))
         }
@@ -174,6 +180,7 @@ async fn list(
     Command(command, version): Command,
     slots: Vec<SlotId>,
     stamp: Stamp,
+    cut: Option<u64>,
 ) -> Response {
     let now = handle.now();
     let refused = |found, missed, refusal: Option<Refusal>| match refusal
@@ -192,8 +199,15 @@ async fn list(
     let Listed { found, missed, refusal, waits } = {
         let mut shard = handle.enter_own();
         let (core, log) = shard.core_and_log();
-        let listed =
-            core.execute_on_list(now, (&command, version), (&slots, &stamp), &|bytes| log.reserve(bytes));
+        let room = |bytes| log.reserve(bytes);
+        let listed = match cut {
+            Some(id) => core.flush_in_cut(now, id, (&command, version), (&slots, &stamp), &room),
+            None => Ok(core.execute_on_list(now, (&command, version), (&slots, &stamp), &room)),
+        };
+        let listed = match listed {
+            Ok(listed) => listed,
+            Err(refusal) => return refused(None, slots, Some(refusal)),
+        };
         note_flush(handle, command.spec);
         listed
     };

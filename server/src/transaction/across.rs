@@ -21,7 +21,6 @@ use carousel_shard::distributed::{
     Action, Answer, Blob, Check, Coordinator, Delivery, Next, Outcome, Protocol, Round, Step, Transaction,
     TxnId, Undelivered,
 };
-use carousel_shard::merge::elements;
 use futures::FutureExt as _;
 use futures::channel::oneshot;
 use futures::future::{Either, OptionFuture, join, select};
@@ -31,7 +30,6 @@ use super::copies::{Fetch, Tentative, compute, count_copies};
 use super::costs::{OnCopies, count_costs};
 use super::exec::aborted_because;
 use crate::execute::observe::Observer;
-use crate::execute::script::Program;
 use crate::execute::{error_reply, reply_of};
 use crate::plan::is_script;
 use crate::pubsub::collected::message_of;
@@ -39,7 +37,6 @@ use crate::relay::Router;
 use crate::relay::driver::Relay;
 use crate::relay::message::{Call, Response, Stepped};
 use crate::relay::replicas::QuorumCheck;
-use crate::worker::ShardHandle;
 use crate::worker::timing::is_quick;
 
 /// The time for a step's way back. A shard stops waiting this long before its coordinator does, plus one tick.
@@ -208,7 +205,7 @@ impl Router {
         let (caller, observer) = &client;
         let handle = &self.handle;
         let is_exec = command.spec.id == CommandId::Exec;
-        let Options { ref queued, ref watched, is_part, is_guarded, .. } = options;
+        let Options { ref queued, ref watched, is_part, .. } = options;
         let commands = if is_exec { &queued[..] } else { std::slice::from_ref(&command) };
         if is_gone.is_some() && !is_stream_read(command.spec) {
             // Idle workers poll empty queues. A read tells that without holding any key.
@@ -217,7 +214,7 @@ impl Router {
                 command.database,
                 &Vec::from_iter([&b"EXISTS"[..]].into_iter().chain(keys)),
             );
-            match self.coordinate_merged(&client, vec![exists], false).await.outcome {
+            match self.coordinate_merged(&client, vec![exists]).await.outcome {
                 Outcome::Executed(replies) if replies == [b":0\r\n"] => {
                     return reply_of(caller.version, |out| reply_nothing(command.spec, out));
                 }
@@ -230,11 +227,11 @@ impl Router {
             || watched.iter().any(Check::is_unsharded);
         let Ended { mut outcome, aborts_exec, observed, slots, on_copies } =
             if watched.is_empty() && is_gone.is_none() && quorum_check.is_none() && !is_unsharded {
-                self.coordinate_merged(&client, commands.to_vec(), is_guarded).await
+                self.coordinate_merged(&client, commands.to_vec()).await
             } else {
                 self.coordinate(
                     &client,
-                    Transaction::new(commands.to_vec(), watched.clone(), caller.version).guarded(is_guarded),
+                    Transaction::new(commands.to_vec(), watched.clone(), caller.version),
                     is_gone,
                     0,
                 )
@@ -243,10 +240,7 @@ impl Router {
         // A refusal is a RESP error, whose code names its kind.
         let primary_slot = match &outcome {
             Outcome::Refused(text) if text.starts_with("TRYAGAIN ") => None,
-            Outcome::Refused(_) if is_guarded && !on_copies.has_left_slot => {
-                commands.iter().find_map(OwnedCommand::only_slot)
-            }
-            Outcome::Refused(_) if !is_part => only_home(commands, watched, &slots),
+            Outcome::Refused(_) if !is_part => self.slot_to_go_back_to(commands, watched, &slots),
             _ => None,
         };
         count_costs(handle, commands, &on_copies, primary_slot.is_none().then_some(&outcome));
@@ -259,11 +253,7 @@ impl Router {
                 ..Traits::default()
             };
             let request = caller.request(command.spec, slot, command.argv());
-            let reply = Box::pin(self.execute_at_primary(observer, request, traits, &options)).await;
-            if is_guarded && would_recur(&outcome) && !has_error(&reply, is_exec) {
-                waive_trials(handle, commands);
-            }
-            return reply;
+            return Box::pin(self.execute_at_primary(observer, request, traits, &options)).await;
         }
         if let (Outcome::Executed(_), Some(check)) = (&outcome, quorum_check)
             && let Err(text) = check.confirm(slots).await
@@ -300,6 +290,22 @@ impl Router {
         out
     }
 
+    /// The slot of a transaction with scripts that has named and `used` no other, if it may have begun on copies only as a precaution.
+    /// See [`describe`](crate::relay::describe()).
+    fn slot_to_go_back_to(
+        &self,
+        commands: &[OwnedCommand],
+        watched: &[Check],
+        used: &[SlotId],
+    ) -> Option<SlotId> {
+        let script = commands.iter().find(|command| is_script(command.spec))?;
+        let is_changing = matches!(script.database.layout(), Some((_, 1.., _)));
+        let is_precaution = is_changing || !self.undoes_scripts_in(script.database);
+        let own = script.only_slot().filter(|_| is_precaution)?;
+        let named = commands.iter().flat_map(OwnedCommand::slots).chain(watched.iter().map(Check::slot));
+        named.chain(used.iter().copied()).all(|slot| slot == own).then_some(own)
+    }
+
     /// Relays a request whose scripts have met a limit of transactions across nodes, and have not left their slot.
     async fn execute_at_primary(
         self: &Rc<Self>,
@@ -312,7 +318,7 @@ impl Router {
         let id = relay.add(
             Description { reach: Reach::Slot(request.slot), traits },
             request,
-            Some(&Options { is_part: true, is_guarded: false, ..options.clone() }),
+            Some(&Options { is_part: true, ..options.clone() }),
         );
         let mut reply = Vec::new();
         relay.finish(id, &mut reply).await;
@@ -362,7 +368,6 @@ impl Router {
         let timeout_ns = self.handle.settings().commit_timeout_ns;
         let time = (handle.now(), timeout_ns.saturating_sub(waited_ns).max(timeout_ns / 4));
         let transaction = transaction.with_unsharded(routes.unsharded.clone());
-        let is_guarded = transaction.is_guarded();
         let mut task = match Coordinator::new(transaction, self.new_id(), time, |slot| routes.locate(slot)) {
             Ok(coordinator) => Task { coordinator, is_gone },
             Err(text) => return Outcome::Refused(text).into(),
@@ -382,7 +387,7 @@ impl Router {
                         copied_bytes += computation.copied_bytes();
                         let computed;
                         (computed, tentative) =
-                            compute(handle, (caller, &observer), computation, this.fetch(), is_guarded).await;
+                            compute(handle, (caller, &observer), computation, this.fetch()).await;
                         task.postpone(handle.excused_ns(since));
                         task.coordinator.computed(handle.now(), computed);
                     }
@@ -402,13 +407,9 @@ impl Router {
                 }
             }
             count_copies(handle, task.coordinator.commands(), task.coordinator.carried_bytes());
-            if matches!(outcome, Outcome::Executed(_)) {
-                tentative.scripts.judge(handle, copied_bytes);
-            }
             let on_copies = OnCopies {
                 copied_bytes: (copied_bytes + task.coordinator.carried_bytes()) as u64,
-                has_left_slot: tentative.scripts.has_any_left(),
-                prefixes: tentative.scripts.prefixes,
+                prefixes: tentative.prefixes,
             };
             let slots = notes.spent_ns.keys().copied().collect();
             let observed = notes.divide(task.coordinator.commands(), tentative.commands);
@@ -508,34 +509,6 @@ impl Router {
         }
         results
     }
-}
-
-/// The home of a transaction with scripts, if it has named and `used` no other slot.
-fn only_home(commands: &[OwnedCommand], watched: &[Check], used: &[SlotId]) -> Option<SlotId> {
-    let home = commands.iter().find(|command| is_script(command.spec))?.home()?;
-    let named = commands.iter().flat_map(OwnedCommand::slots).chain(watched.iter().map(Check::slot));
-    named.chain(used.iter().copied()).all(|slot| slot == home).then_some(home)
-}
-
-/// Ends the trials of scripts that have worked at their primary after copies could not serve them. More runs would only repeat that.
-fn waive_trials(handle: &ShardHandle, commands: &[OwnedCommand]) {
-    for command in commands.iter().filter(|command| is_script(command.spec)) {
-        if let Ok(program) = Program::find(handle, command.spec, command.argv()) {
-            program.code.trial().waive();
-        }
-    }
-}
-
-/// Whether a refusal comes from the request itself, and not from a passing state of a node, such as `OOM`.
-fn would_recur(outcome: &Outcome) -> bool {
-    let Outcome::Refused(text) = outcome else { return false };
-    ["LIMIT ", "ERR ", "WRONGTYPE "].into_iter().any(|code| text.starts_with(code))
-}
-
-/// Whether a reply is an error, or is that of an `EXEC` in which some command has got one.
-fn has_error(reply: &[u8], is_exec: bool) -> bool {
-    let is_error = |reply: &[u8]| reply.starts_with(b"-");
-    is_error(reply) || is_exec && elements(reply).is_none_or(|mut replies| replies.any(is_error))
 }
 
 fn reply_without_commands(outcome: Outcome, version: Version) -> Vec<u8> {

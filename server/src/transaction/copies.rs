@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use carousel_node::metrics::UsedPrefixes;
 use carousel_protocol::{Database, SlotId};
 use carousel_relay::report::Report;
 use carousel_shard::Refusal;
@@ -13,7 +14,6 @@ use futures::future::LocalBoxFuture;
 use super::exec::{run_steps, steps_on};
 use crate::execute::context::{Context, Keyspace, Restart};
 use crate::execute::observe::{Observer, wanted};
-use crate::execute::script::ScriptRuns;
 use crate::plan::Target;
 use crate::worker::ShardHandle;
 
@@ -41,9 +41,8 @@ const MESSAGES_TOO_LONG: &str = carousel_shard::sharding_error!(
 /// The copied keys, and what has been done to them.
 pub(crate) struct Copies {
     pub(crate) workspace: Workspace,
-    pub(crate) scripts: ScriptRuns,
-    /// A request is here only because of its guard, and can go back to its primary.
-    pub(crate) is_guarded: bool,
+    /// The prefixes of the keys that scripts have used, declared or not.
+    pub(crate) prefixes: UsedPrefixes,
     messages: Vec<OwnedCommand>,
     message_bytes: usize,
     until_ns: u64,
@@ -57,7 +56,8 @@ pub(crate) struct Tentative {
     pub(crate) messages: Vec<OwnedCommand>,
     /// Each command with its nanoseconds, and the report on the commands inside it.
     pub(crate) commands: Vec<(OwnedCommand, u64, Report)>,
-    pub(crate) scripts: ScriptRuns,
+    /// See [`Copies::prefixes`].
+    pub(crate) prefixes: UsedPrefixes,
 }
 
 pub(crate) async fn compute(
@@ -65,14 +65,12 @@ pub(crate) async fn compute(
     (caller, observer): (Caller, &Observer),
     mut computation: Computation,
     fetch: Fetch,
-    is_guarded: bool,
 ) -> (Computed, Tentative) {
     count_copies(handle, &computation.commands, computation.copied_bytes());
     let workspace = handle.enter_own().core.transactions().workspace(handle.now(), &mut computation);
     let copies = Copies {
         workspace,
-        scripts: ScriptRuns::default(),
-        is_guarded,
+        prefixes: UsedPrefixes::default(),
         messages: Vec::new(),
         message_bytes: 0,
         until_ns: handle.now().mono_ns + RUN_NS_MAX,
@@ -107,7 +105,7 @@ pub(crate) async fn compute(
     if let Some(database) = copies.workspace.databases().iter().copied().find(has_changed) {
         copies.workspace.refuse(&Refusal::ModeChange(database).into_text());
     }
-    let tentative = Tentative { messages: copies.messages, commands, scripts: copies.scripts };
+    let tentative = Tentative { messages: copies.messages, commands, prefixes: copies.prefixes };
     (copies.workspace.finish(replies), tentative)
 }
 

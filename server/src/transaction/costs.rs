@@ -12,8 +12,6 @@ use crate::worker::ShardHandle;
 pub(super) struct OnCopies {
     /// The sum of all its attempts.
     pub(super) copied_bytes: u64,
-    /// In the last attempt, a script has needed more than the slot of its declared keys.
-    pub(super) has_left_slot: bool,
     /// The prefixes that the scripts of the last attempt have used.
     pub(super) prefixes: UsedPrefixes,
 }
@@ -37,7 +35,6 @@ pub(super) fn count_costs(
         scripts: commands.iter().any(|command| is_script(command.spec)).into(),
         copied_bytes: on_copies.copied_bytes,
         limit_errors: has_met_limit.into(),
-        partial_runs: 0,
     };
     handle.node.sharding_costs.add(&prefixes, cost, handle.now());
 }

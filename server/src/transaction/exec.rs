@@ -38,6 +38,10 @@ use crate::worker::{ShardGuard, ShardHandle};
 const EXEC_REPLIES_TOO_LONG: &str =
     "LIMIT The command was executed, but the replies of this transaction already have 256 MiB";
 
+const SENT_TOO_MUCH: &str = carousel_shard::sharding_error!(
+    "LIMIT A script that has published 32 MiB cannot start again over several slots. No key was changed"
+);
+
 /// The watched keys of a client, and the flag that a change to one of them sets.
 pub(crate) type Watches<'a> = (&'a HashSet<KeyPlace>, &'a DirtyFlag);
 
@@ -230,7 +234,7 @@ pub(crate) struct Atomic {
 pub(crate) enum Ran {
     /// The request has been executed.
     InSlot(Finished),
-    /// A script needs other slots, or its guard has stopped it. Nothing has changed.
+    /// A script needs other slots. Nothing has changed.
     NeedsOtherSlots,
 }
 
@@ -249,10 +253,8 @@ pub(crate) async fn execute_relayed(
     let shard = handle.owner(slot);
     let is_exec = command.spec.id == CommandId::Exec;
     let commands = if is_exec { options.queued } else { vec![command] };
-    if options.is_guarded && writes_before_script(&commands) {
-        return Ok(Ran::NeedsOtherSlots);
-    }
     let footprint = Footprint { until_ns: Some(until_ns), ..Footprint::in_slot(handle, &commands, slot) };
+    let writes = footprint.writes;
     let may_reserve = shard == handle.id && handle.has_other_members();
     let searching = commands.iter().find(|command| may_reserve && may_search(handle, command.borrowed()));
     let (mut transaction, _indexes) = match searching {
@@ -268,7 +270,17 @@ pub(crate) async fn execute_relayed(
     }
     let now = transaction.now;
     let start = out.len();
-    let admitted = transaction.act(shard, |core| {
+    let mut context =
+        Context::new(handle, (caller, observer), Keyspace::Stored(transaction), Restart::ByRelay);
+    // A script undoes the earlier commands of its transaction too.
+    if is_exec
+        && writes
+        && let Some(script) = commands.iter().find(|command| may_leave_slot(handle, command))
+    {
+        context.caller.database = script.database;
+        context.begin_undo(slot);
+    }
+    let admitted = context.transaction().act(shard, |core| {
         core.slots.admit_stamp(slot, stamp)?;
         commands
             .iter()
@@ -289,7 +301,7 @@ pub(crate) async fn execute_relayed(
             .then(|| core.effects.pushed()))
     });
     let Ok(Some(effects_before)) = admitted else {
-        let waits = transaction.finish();
+        let waits = context.finish();
         return admitted.map(|_| {
             ReplyWriter::new(out, caller.version).null_array();
             Ran::InSlot(Finished { waits, messages: None })
@@ -306,9 +318,6 @@ pub(crate) async fn execute_relayed(
             out.splice(at.., error_reply(REPLY_TOO_LONG));
         }
     };
-    let mut context =
-        Context::new(handle, (caller, observer), Keyspace::Stored(transaction), Restart::ByRelay);
-    context.is_guarded = options.is_guarded;
     let mut context = run_steps(
         context,
         steps_on(commands, Target::One(OneShard { shard, scope: Scope::Slot, slot })),
@@ -319,8 +328,17 @@ pub(crate) async fn execute_relayed(
     .await;
     if context.is_stopped() {
         out.truncate(start);
+        context.transaction().undo_changes();
+        let refusal = match context.messages.has_sent_some() {
+            true => Some(Refusal::Answer(SENT_TOO_MUCH.into())),
+            false => context.refusal.take(),
+        };
         drop(context.finish());
-        return Ok(Ran::NeedsOtherSlots);
+        return refusal.map_or(Ok(Ran::NeedsOtherSlots), Err);
+    }
+    if context.is_undoable() && !handle.has_other_members() {
+        context.transaction().keep_changes();
+        Box::pin(context.transaction().extend_to_destinations()).await;
     }
     context.transaction().act(shard, |core| {
         if core.effects.pushed() != effects_before {
@@ -331,10 +349,10 @@ pub(crate) async fn execute_relayed(
     Ok(Ran::InSlot(context.finish_relayed(slot, id)))
 }
 
-/// Whether a script of a transaction follows a write command, and so could not start again.
-fn writes_before_script(commands: &[OwnedCommand]) -> bool {
-    let last_script = commands.iter().rposition(|command| is_script(command.spec));
-    commands[..last_script.unwrap_or(0)].iter().any(|command| is_write(command.spec))
+/// Whether a command is a script that may need more than the slot of its declared keys.
+fn may_leave_slot(handle: &ShardHandle, command: &OwnedCommand) -> bool {
+    is_script(command.spec)
+        && Program::find(handle, command.spec, command.argv()).is_ok_and(|program| program.may_leave_slot())
 }
 
 /// The plans of data commands and scripts whose keys are known to be there.

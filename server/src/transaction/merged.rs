@@ -19,7 +19,6 @@ pub(crate) type Waiting = Lanes<Member>;
 pub(crate) struct Member {
     caller: Caller,
     commands: Vec<OwnedCommand>,
-    is_guarded: bool,
     since: Since,
     reply: oneshot::Sender<Ended>,
 }
@@ -30,7 +29,6 @@ impl Router {
         self: &Rc<Self>,
         client: &(Caller, Observer),
         commands: Vec<OwnedCommand>,
-        is_guarded: bool,
     ) -> Ended {
         let handle = &self.handle;
         let caller = client.0;
@@ -43,11 +41,11 @@ impl Router {
                 Traits::of(&commands, (caller.user, caller.version), handle.enter_own().core.tables.hasher())
             });
         let Some(traits) = traits.flatten() else {
-            let transaction = Transaction::new(commands, Vec::new(), caller.version).guarded(is_guarded);
+            let transaction = Transaction::new(commands, Vec::new(), caller.version);
             return self.coordinate(client, transaction, None, 0).await;
         };
         let (reply, outcome) = oneshot::channel();
-        let member = Member { caller, commands, is_guarded, since: handle.since_now(), reply };
+        let member = Member { caller, commands, since: handle.since_now(), reply };
         let entered = self.lanes.borrow_mut().enter(traits, member);
         if let Entered::Runs(lane, member) = entered {
             handle.start(self.clone().run_lane(lane, member));
@@ -81,8 +79,7 @@ impl Router {
             [only] => std::mem::take(&mut only.commands),
             several => several.iter().flat_map(|member| member.commands.clone()).collect(),
         };
-        let is_guarded = members.iter().any(|member| member.is_guarded);
-        let transaction = Transaction::new(commands, Vec::new(), caller.version).guarded(is_guarded);
+        let transaction = Transaction::new(commands, Vec::new(), caller.version);
         let Ended { outcome, aborts_exec, observed, slots, mut on_copies } =
             self.coordinate(&(caller, Observer::default()), transaction, None, waited_ns).await;
         let is_executed = matches!(outcome, Outcome::Executed(_));
@@ -123,9 +120,9 @@ impl Router {
         is_executed
     }
 
-    fn run_alone(self: &Rc<Self>, Member { caller, commands, is_guarded, since, reply }: Member) {
+    fn run_alone(self: &Rc<Self>, Member { caller, commands, since, reply }: Member) {
         let this = self.clone();
-        let transaction = Transaction::new(commands, Vec::new(), caller.version).guarded(is_guarded);
+        let transaction = Transaction::new(commands, Vec::new(), caller.version);
         self.handle.start(async move {
             let _ = reply.send(
                 this.coordinate(

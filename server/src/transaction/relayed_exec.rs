@@ -241,7 +241,7 @@ impl Connection {
         let (watched, watch) = self.multi.hand_over_watch();
         (
             Traits { queued: queued.len() as u32, ..traits },
-            Options { queued, watched, user, is_guarded: traits.is_guarded, ..Options::default() },
+            Options { queued, watched, user, ..Options::default() },
             watch,
         )
     }

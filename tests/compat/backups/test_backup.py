@@ -297,6 +297,8 @@ def test_locks_and_sessions_are_not_restored_and_tokens_and_versions_still_grow(
     call(source, "PEXPIRE", "{app}k/brief", 1)
     cursor, _ = call(source, "CO.GET", "{app}k/", "PREFIX", db=2)
     assert "left out 1 lock and 1 ephemeral key" in admin(source, "backup", tmp_path / "b")
+    # `--replace` would wait for its ttl.
+    call(source, "CO.UNLOCK", "{app}lock", session, 1, db=2)
 
     for node, options in ((target, []), (source, ["--replace"])):
         assert report_of(start_admin(node, "restore", tmp_path / "b", "--json", *options))["keys_expired"] == 1

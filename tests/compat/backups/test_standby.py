@@ -75,7 +75,7 @@ def test_a_planned_switch_loses_nothing_and_can_be_reversed(tmp_path):
     assert "not a standby" in refusal(second, "standby", "--promote")
     assert proxy(second).incr("precious") == 2
     proxy(first).function_load(LIBRARY)
-    session = proxy(first).execute_command("CO.OPEN", "lock", 600_000)
+    session = proxy(first).execute_command("CO.OPEN", "lock", 3000)
     token = proxy(first).execute_command("CO.LOCK", "lock", session, 1)
     with Load([first]) as load:
         for source, standby in [(first, second), (second, first)]:
@@ -91,7 +91,8 @@ def test_a_planned_switch_loses_nothing_and_can_be_reversed(tmp_path):
     load.check(first, time.time())
     with proxy(first) as client:
         assert sum(client.llen(f"{{{account}}}log") for account in moments.ACCOUNTS) == load.transfers
-        assert client.execute_command("CO.LOCK", "lock", client.execute_command("CO.OPEN", "lock", 9000), 1) > token
+        rival = client.execute_command("CO.OPEN", "lock", 600_000)
+        assert eventually("the lock passes on", lambda: client.execute_command("CO.LOCK", "lock", rival, 1)) > token
 
 
 def test_a_standby_follows_the_modes_of_databases_and_expires_nothing_itself(tmp_path):

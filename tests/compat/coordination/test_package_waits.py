@@ -11,7 +11,7 @@ import pytest
 import harness
 from client_relay import ClientRelay
 from deployment import primary_of
-from holders import SCRIPTS, VERSIONS, started
+from holders import SCRIPTS, VERSIONS, empty, started
 from ports import Client, Error, ask, command_stats
 from test_lock_packages import tls_node
 
@@ -209,7 +209,7 @@ def test_a_waiter_that_a_full_node_refuses_is_no_outage(tmp_path):
 
 @pytest.fixture
 def port(lone):
-    ask(lone.port, "FLUSHALL", "ENDSESSIONS")
+    empty(lone.port)
     ask(lone.port, "CONFIG", "RESETSTAT")
     return lone.port
 

@@ -6,7 +6,7 @@ import sys
 import pytest
 
 import harness
-from holders import python_environment
+from holders import empty, python_environment
 from ports import ask
 
 HEAD = """
@@ -24,7 +24,7 @@ def await_no_keys():
 
 @pytest.fixture
 def run(lone):
-    ask(lone.port, "FLUSHALL", "ENDSESSIONS")
+    empty(lone.port)
 
     def run(body, before="", env=None):
         argv = [sys.executable, "-B", "-c", before + HEAD + body, harness.HOST, str(lone.port)]

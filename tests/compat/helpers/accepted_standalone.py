@@ -9,7 +9,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 import accepted
-from ways import AFTER_ANOTHER_DATABASE, HIDDEN, IN_MULTI, IN_SCRIPT, SPELLED, Command, Draw
+from ways import AFTER_ANOTHER_DATABASE, IN_MULTI, IN_SCRIPT, SPELLED, Command, Draw
 
 ON_ALL_KEYS = {"KEYS", "SCAN", "DBSIZE", "RANDOMKEY", "FLUSHDB", "FLUSHALL"}
 QUERIES = {"FT.SEARCH", "FT.AGGREGATE", "FT.HYBRID", "FT.TAGVALS", "FT.INFO", "FT._LIST"}
@@ -81,16 +81,6 @@ def flushes_all_too_early(draw):
     return calls("FLUSHALL")(draw) or queues_before_others("FLUSHALL")(draw)
 
 
-def hides_another_database(draw):
-    """Scripts that get the name or the option in ARGV, after a write of their own or of their transaction."""
-
-    def hides(command):
-        return command.name in SCRIPTS or command.caller == HIDDEN or (command.caller and command.name == "COPY")
-
-    may_have_written = draw.is_transaction or draw.command.caller not in (HIDDEN, SPELLED)
-    return may_have_written and any(hides(each) and names_a_database(each) for each in draw.commands)
-
-
 def tracks_what_it_writes(draw):
     """A late invalidation would hit the read, and end the key's tracking earlier than in Redis."""
     return draw.has_pushes and uses("GET", "MGET")(draw) and uses("SET", "MSET", "DEL")(draw)
@@ -121,12 +111,6 @@ LIMITS = [
         exceeds_several_databases,
         example=in_multi("DBSIZE", "SELECT 1", "DBSIZE"),
         gets="Nothing was changed",
-    ),
-    Limit(
-        "A script that computes the word `SELECT`, `MOVE`, `COPY` or `DB`",
-        hides_another_database,
-        example=(script("redis.call('SET', 'a', 1) redis.call('SE' .. 'LECT', 1) redis.call('GET', 'a')"),),
-        gets="cannot use other databases",
     ),
     Limit(
         "Commands without keys in `MULTI`",

@@ -35,6 +35,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import harness
+from ports import Client
 
 COMPAT = Path(__file__).parents[1]
 #: `cargo test --workspace` builds the example. A release build has none, and uses that one too.
@@ -155,3 +156,13 @@ def holding(directory, clients, **settings):
         holders.send("write")
         holders.expect("written 1")
         yield holders
+
+
+def empty(port):
+    """Empties a lone node between two tests. A flush alone would leave the locks of an earlier test taken for their ttl."""
+    with Client(port) as client:
+        for key in client.call("KEYS", "*"):
+            if client.call("TYPE", key) == "zset":
+                sessions = {entry.split()[0] for entry in client.call("ZRANGE", key, 0, -1)}
+                client.pipeline(*(["CO.CLOSE", key, session] for session in sessions))
+        assert client.call("FLUSHALL", "ENDSESSIONS") == "OK"

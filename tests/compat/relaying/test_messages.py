@@ -181,7 +181,7 @@ def test_the_messages_of_commits_reach_a_node_that_was_up_but_out_of_reach(conne
         with cut(primary, far):
             eventually("the primary misses a node", lambda: info(primary, "clients")["cluster_connections"] == "1")
             assert writer.pipeline(*transaction("news", "first"))[-1][0] == 1
-            writer.pipeline(*plain("news", "dropped"), *script("news", "second"))
+            writer.pipeline(*script("news", "second"))
             assert not subscriber.has_input()
         assert payloads(subscriber, 2) == ["first", "second"]
 

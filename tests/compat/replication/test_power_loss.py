@@ -108,12 +108,14 @@ def try_lock(node, lock):
 def fate(node, lock, session, token):
     _, rival_token = eventually("the lock's slot is served", lambda: try_lock(node, lock))
     ping = ask(node.proxy_port, "CO.PING", lock, session)
-    if isinstance(ping, Error):
-        assert ping.text.startswith("NOSESSION")
-        assert rival_token and rival_token > token
-        return "ended"
     assert rival_token is None, f"{lock} has two holders"
-    return "kept"
+    if not isinstance(ping, Error):
+        return "kept"
+    assert ping.text.startswith("NOSESSION")
+    # Versions and tokens are revisions of the same slot.
+    _, version, _ = ask(node.proxy_port, "CO.PUT", f"{{{lock}}}later", "VALUE", 1)
+    assert version > token
+    return "ended"
 
 
 def fates_after(outage, nodes):

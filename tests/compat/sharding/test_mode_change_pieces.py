@@ -57,19 +57,20 @@ def scan(node):
 
 
 @contextmanager
-def half_sharded(directory, node):
+def half_sharded(directory, node, ttl_ms=600_000):
     """Stops `database shard 0` after its first pieces, by a session that cannot move. Yields the command.
 
     The database must have several pieces, so it needs KEYS keys.
     """
     with Client(node.proxy_port) as client:
-        session = client.call("CO.OPEN", LATE, 600_000)
+        session = client.call("CO.OPEN", LATE, ttl_ms)
         with Program(directory, node, "database", "shard", 0) as command:
             while client.call("CLIENT", "FORWARD", "SLOT") is not None:
                 assert command.child.poll() is None, command.output()
             assert client.call("CO.LOCK", LATER, session, 1) > 0
             eventually("it says why", lambda: session in str(ask(node.port, "CAROUSEL", "DATABASE", "CHANGE")))
             command.session = session
+            command.ping = lambda: client.call("CO.PING", LATE, session)
             command.release = lambda: client.call("CO.CLOSE", LATE, session)
             yield command
 
@@ -139,7 +140,7 @@ def test_flushdb_empties_a_mixed_database(tmp_path):
     node = standalone(tmp_path, 2).nodes[0]
     with half_sharded(tmp_path, node) as command:
         assert ask(node.port, "FLUSHDB") == "OK"
-        assert ask(node.port, "KEYS", "*") == []
+        assert ask(node.port, "KEYS", "*") == [LATER], "only the lock"
         command.release()
         assert command.says("database 0 is sharded").child.wait(timeout=60) == 0
     assert ask(node.port, "DBSIZE") == 0
@@ -246,11 +247,15 @@ def test_a_backup_an_archive_and_a_standby_take_a_mixed_database(tmp_path):
         Program(tmp_path, standby, "standby", "--from", source.address) as follower,
     ):
         follower.says("follows")
-        with half_sharded(tmp_path, source):
+        # The promoted standby can end the change only when the revoked session has expired.
+        with half_sharded(tmp_path, source, ttl_ms=20_000) as command:
+            command.ping()
             assert ask(source.port, "MSET", EARLY, "moved", LATE, "at home") == "OK"
             admin(source, "backup", tmp_path / "backup")
+            command.ping()
             test_archive.await_moment(archive)
             archiver.stop()
+            command.ping()
             test_standby.await_moment(standby)
             assert ask(standby.port, "MGET", EARLY, LATE) == ["moved", "at home"]
             assert "copied again" not in follower.output()

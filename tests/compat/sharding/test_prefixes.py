@@ -119,8 +119,9 @@ def test_requests_in_the_home_have_the_rules_of_one_server(tmp_path):
             assert script("'SORT', 'waiting', 'BY', 'session:*', 'LIMIT', 0, 0, 'ALPHA'") == []
             assert script("'FT.SEARCH', 'local', '*', 'NOCONTENT'") == [1, "doc:1"]
             assert "has spread keys" in script("'FT.SEARCH', 'wide', '*'").text
-            for text in ("'KEYS', '*'", "'DBSIZE'", "'GET', 'cache:1'"):
-                assert "cannot use spread keys" in script(text).text
+            for text in ("'KEYS', '*'", "'DBSIZE'"):
+                assert "cannot run this command on all keys" in script(text).text
+            assert script("'STRLEN', 'cache:1'") == 100
             assert client.pipeline(*multi(["KEYS", "wait*"], ["LLEN", "waiting"]))[-1] == [["waiting"], 5_000]
             assert client.call("FT.SEARCH", "wide", "*", "NOCONTENT", "INKEYS", 1, "cache:doc:1") == [1, "cache:doc:1"]
             subscriber.call("SUBSCRIBE", "news")
@@ -165,7 +166,7 @@ def test_locks_stay_in_the_home_and_a_session_serves_spread_keys_too(tmp_path):
             assert [client.call(*batch), client.call(*batch)] == [[1, 0, [7, "3"]], [0, 0]]
 
 
-def test_the_operator_is_warned_before_sharding_breaks_a_script(tmp_path):
+def test_the_operator_is_warned_before_sharding_slows_a_script_down(tmp_path):
     cluster = standalone(tmp_path, admin=True)
     node = next(one for one in cluster.nodes if one is not primary_of(cluster))
     assert "suggested" not in report(node, "database", "shard", 0, "--dry-run")
@@ -176,7 +177,7 @@ def test_the_operator_is_warned_before_sharding_breaks_a_script(tmp_path):
     for command in (["database", "shard", 0, "--dry-run"], ["mode", "sharded", "--dry-run"], ["doctor"]):
         assert json.loads(harness.try_admin(node, *command, "--json").stdout)["suggested"] == suggested
         said = harness.try_admin(node, *command).stdout
-        assert "'waiting', 'job:' use undeclared keys after they have written" in said and " ".join(suggested) in said
+        assert "'waiting', 'job:' would slow down" in said and " ".join(suggested) in said
     assert "warning" not in admin(node, *suggested, "--dry-run")
     assert "no key has the prefix 'cahce:'" in admin(node, "database", "shard", 0, "--only", "cahce:", "--dry-run")
     assert "prefixes of database 0: session: " in admin(node, "database", "list")
@@ -201,10 +202,11 @@ def test_the_operator_is_warned_of_a_rule_that_parts_the_keys_of_a_script(tmp_pa
     node = standalone(tmp_path, 1).nodes[0]
     reads_first = "redis.call('GET', 'cfg:a') return redis.call('DEL', 'cache:' .. redis.call('LPOP', KEYS[1]))"
     assert ask(node.port, "EVAL", reads_first, 1, "waiting") == 1
-    assert ask(node.port, "EVAL", "redis.call('INCR', KEYS[1]) return redis.call('INCR', 'job:{u}')", 1, "q:{u}") == 1
+    assert ask(node.port, "SET", "job:{u}", "x" * 10_000) == "OK"
+    assert ask(node.port, "EVAL", "redis.call('INCR', KEYS[1]) return redis.call('DEL', 'job:{u}')", 1, "q:{u}") == 1
     for prefix in ("cache:", "job:", "q:"):
-        assert f"'{prefix}' could fail after" in admin(node, "database", "shard", 0, "--only", prefix, "--dry-run")
-    assert "fail" not in admin(node, "database", "shard", 0)
+        assert f"'{prefix}' would slow down" in admin(node, "database", "shard", 0, "--only", prefix, "--dry-run")
+    assert "'q:' would slow down" not in admin(node, "database", "shard", 0)
     said = admin(node, "database", "shard", 0, "--except", "q:", "--except", "typo:", "--dry-run")
     assert "one hash tag" in said and "prefix 'typo:'" in said and "prefix 'q:'" not in said
 

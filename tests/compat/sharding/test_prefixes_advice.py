@@ -143,7 +143,7 @@ def test_the_advice_outlasts_a_failover_and_a_rolling_restart(tmp_path):
 
     def knows(node):
         [found] = json.loads(ask(node.port, "CAROUSEL", "PREFIXES"))
-        return found["watched_s"] >= 2 and uses(node)["jobs:"]["fails_after_write"]
+        return found["watched_s"] >= 2 and uses(node)["jobs:"]["scripts"]
 
     def wait_for_sharing():
         """The nodes tell each other once a second. No command shows what a single node knows."""

@@ -8,7 +8,7 @@ from collections import Counter
 import pytest
 
 import harness
-from harness import admin, eventually
+from harness import admin
 from moments import report
 from ports import ask
 
@@ -43,27 +43,24 @@ def test_a_costly_prefix_is_counted_and_named_and_the_command_brings_it_back(tmp
         assert ask(one.port, "SUNIONSTORE", "tags:2", "tags:1", "tags:3") == 1
     assert costly(node) == []
 
-    assert "Pass all its keys" in ask(node.port, "EVAL", WRITE_BOTH, 1, "queue:{a}", "job:1").text
+    assert ask(node.port, "SETRANGE", "job:large", 65 << 20, "x") > 0
+    assert ask(node.port, "EVAL", WRITE_BOTH, 1, "queue:{a}", "job:large").text.startswith("LIMIT ")
+    assert ask(node.port, "DEL", "job:large") == 1
     counted = metrics(cluster)
-    assert (counted["cross_slot_requests"], counted["script_partial_runs"]) == (6, 1)
+    assert (counted["cross_slot_requests"], counted["cross_slot_limit_errors"]) == (7, 1)
     assert 50_000 < counted["cross_slot_copied_bytes"] < 51_000
     listed = {cost["prefix"]: cost for cost in report(node, "database", "list")["costs"]}
-    assert (listed["cache:"]["requests"], listed["job:"]["partial_runs"]) == (3, 1)
-    assert (listed["cache:"]["copied_bytes"], listed["queue:"]["partial_runs"]) == (0, 1)
+    assert (listed["cache:"]["requests"], listed["job:"]["limit_errors"]) == (3, 1)
+    assert (listed["cache:"]["copied_bytes"], listed["queue:"]["limit_errors"]) == (0, 1)
     assert 50_000 < listed["tags:"]["copied_bytes"] < 51_000
-    assert re.search(r"tags: +3 +0 +4\d\.\d KiB +0 +0", admin(node, "database", "list"))
+    assert re.search(r"tags: +3 +0 +4\d\.\d KiB +0", admin(node, "database", "list"))
 
     (note,) = costly(node)
-    assert "'queue:' has had 1 partial run" in note and "cache:" not in note
+    assert "'queue:' has had 1 LIMIT error" in note and "cache:" not in note
     command = shlex.split(re.search(r"run 'cluster-admin (.*)'", note)[1])
     assert command == ["database", "shard", "0", "--except", "job:", "--except", "queue:"]
     admin(node, *command)
     for number, one in enumerate(cluster.nodes, 1):
         assert ask(one.port, "EVAL", WRITE_BOTH, 1, "queue:{a}", "job:1") == number
-    assert metrics(cluster)["cross_slot_scripts"] == 0
+    assert metrics(cluster)["cross_slot_scripts"] == 1
     assert costly(node) == []
-
-    # A script in the home fails at a spread key, and that key's prefix gets the count.
-    assert "cannot use spread keys" in ask(node.port, "EVAL", WRITE_BOTH, 1, "queue:{a}", "cache:1").text
-    (note,) = eventually("doctor names it", lambda: costly(node))
-    assert "--except cache: --except job: --except queue:" in note

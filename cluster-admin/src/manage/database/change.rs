@@ -33,7 +33,7 @@ const GOES_ON: &str = "the change goes on in the cluster. Run the same command t
 /// The options of every change of mode.
 #[derive(Debug, Default, Args)]
 pub struct ChangeArgs {
-    /// Only check that the change can begin, and say what it takes and what it would break
+    /// Only check that the change can begin, and say what it takes and what would suffer
     #[arg(long)]
     pub dry_run: bool,
 
@@ -66,7 +66,7 @@ pub async fn change(
 ) -> Result<Changed> {
     let before = list(target).await?;
     let advice = AllAdvice::ask(target, &before, &chosen, goal).await.unwrap_or_else(|error| {
-        format.progress(&format!("warning: it is unknown whether scripts would break: {error:#}"));
+        format.progress(&format!("warning: it is unknown whether scripts would suffer: {error:#}"));
         AllAdvice::default()
     });
     advice.show(format, args.dry_run);

@@ -20,15 +20,7 @@ pub async fn ask(target: &Target) -> Vec<PrefixCost> {
 
 /// The table for `database list`.
 pub fn table(costs: &[PrefixCost]) -> Option<String> {
-    let header = [
-        "database",
-        "spread prefix",
-        "requests across slots",
-        "with scripts",
-        "copied",
-        "LIMIT",
-        "partial runs",
-    ];
+    let header = ["database", "spread prefix", "requests across slots", "with scripts", "copied", "LIMIT"];
     let mut table = human::table(&header, 2);
     for cost in costs.iter().take(TABLE_PREFIXES) {
         table.add_row([
@@ -38,7 +30,6 @@ pub fn table(costs: &[PrefixCost]) -> Option<String> {
             human::count(cost.scripts),
             human::bytes(cost.copied_bytes),
             human::count(cost.limit_errors),
-            human::count(cost.partial_runs),
         ]);
     }
     (!costs.is_empty()).then(|| table.to_string())

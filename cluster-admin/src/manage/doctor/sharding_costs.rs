@@ -10,7 +10,7 @@ use crate::human;
 use crate::manage::database::prefixes::rule_of;
 use crate::manage::database::{arguments_for, command_line};
 
-/// So many scripts on copies are costly, if that is also one a second. The trials of a few new scripts take fewer.
+/// So many scripts on copies are costly, if that is also one a second.
 const SCRIPTS_MIN: u64 = 1000;
 /// So many copied bytes are costly, if that is also [`COPIED_BYTES_PER_S_MIN`].
 const COPIED_BYTES_MIN: u64 = 16 << 20;
@@ -46,16 +46,13 @@ pub fn check(costs: &[PrefixCost], listed: &Databases, report: &mut Report) {
 }
 
 fn is_costly(cost: &PrefixCost) -> bool {
-    cost.failures() > 0
+    cost.limit_errors > 0
         || cost.scripts >= SCRIPTS_MIN.max(cost.counted_s)
         || cost.copied_bytes >= COPIED_BYTES_MIN.max(cost.counted_s * COPIED_BYTES_PER_S_MIN)
 }
 
 fn finding(cost: &PrefixCost) -> String {
     let mut parts = Vec::new();
-    if cost.partial_runs > 0 {
-        parts.push(format!("{} of scripts", human::plural(cost.partial_runs, "partial run")));
-    }
     if cost.limit_errors > 0 {
         parts.push(human::plural(cost.limit_errors, "LIMIT error"));
     }
@@ -69,7 +66,7 @@ fn finding(cost: &PrefixCost) -> String {
     }
 }
 
-/// The costly prefixes, and all that scripts use together with them. A script in the home would fail at a key that stays spread.
+/// The costly prefixes, and all that scripts use together with them. A script would still run on copies if one of its keys stayed spread.
 fn with_partners<'a>(costly: &[&'a PrefixCost], all: &[&'a PrefixCost]) -> BTreeSet<&'a str> {
     let mut found = BTreeSet::new();
     let mut next: Vec<_> = costly.iter().map(|cost| cost.prefix.as_str()).collect();
@@ -127,14 +124,14 @@ mod tests {
     fn the_command_brings_back_all_prefixes_of_a_script_and_keeps_the_others_spread() {
         let costs = [
             cost("waiting", |cost| {
-                cost.partial_runs = 1;
+                cost.limit_errors = 1;
                 cost.used_with.insert("job:".into());
             }),
             cost("job:mail:", |cost| _ = cost.used_with.insert("log:".into())),
             cost("cache:", |cost| cost.requests = 1),
         ];
         let all = notes(None, &costs).concat();
-        assert!(all.contains("'waiting' has had 1 partial run of scripts"), "{all}");
+        assert!(all.contains("'waiting' has had 1 LIMIT error"), "{all}");
         assert!(all.ends_with("database shard 0 --except job: --except log: --except waiting'."), "{all}");
         let only = Rule::Only(["cache:", "job:", "waiting"].map(String::from).into());
         assert!(notes(Some(only), &costs)[0].ends_with("database shard 0 --only cache:'."));

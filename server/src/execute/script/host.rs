@@ -14,9 +14,9 @@ use carousel_commands::keyspace::prefixes::ScriptRun;
 use carousel_node::clients::Routing;
 use carousel_node::clients::session::Session;
 use carousel_node::scripting::RunGuard;
+use carousel_protocol::SlotId;
 use carousel_protocol::command_table::{CommandId, CommandSpec, Flags, lookup};
 use carousel_protocol::resp::{Argv, ReplyWriter, Version};
-use carousel_protocol::{Database, SlotId};
 use carousel_runtime::points::point_after;
 use carousel_runtime::{clock, current};
 use carousel_script::LogLevel;
@@ -25,12 +25,11 @@ use carousel_shard::Refusal;
 use carousel_shard::command::{OwnedCommand, Scope};
 
 use super::Interpreter;
-use super::guard::record_partial_run;
 use super::program::{Code, Program};
 use crate::execute::attempt::CANNOT_SAVE;
 use crate::execute::context::{Context, Keyspace, Restart};
 use crate::execute::coroutine::Suspender;
-use crate::execute::databases::{TOO_LATE_FOR_DATABASE, crosses_databases};
+use crate::execute::databases::crosses_databases;
 use crate::execute::session::execute_in_session;
 use crate::execute::{copy, error_reply, view};
 use crate::plan::OneShard;
@@ -39,7 +38,6 @@ use crate::plan::{
     reads_unnamed_keys, uses_all_slots,
 };
 use crate::search::may_query_in_transaction;
-use crate::transaction::copies::Copies;
 use crate::transaction::footprint::{SlotSet, key_slots};
 use crate::worker::ShardHandle;
 
@@ -59,22 +57,16 @@ const NOT_ALLOWED: &str = "ERR This Redis command is not allowed from script";
 const OTHER_SLOT: &str = "ERR Script attempted to access keys that do not hash to the same slot";
 const OTHER_NODE: &str = "ERR Script attempted to access a non local key in a cluster node";
 const WHOLE_KEYSPACE: &str = "ERR In a cluster a script uses one slot, so it cannot run this command on all keys. To lift this limit, run 'cluster-admin mode standalone'";
-const UNDECLARED: &str = carousel_shard::sharding_error!(
-    "ERR In a sharded database a script that has written or published can use only the slot of its \
-                          declared keys. Pass all its keys in KEYS"
-);
-const SPREAD_KEY: &str = "ERR This script has written or published in the home of a partly sharded database, and cannot use spread keys \
-    or other databases now. Pass those keys in KEYS, or keep their prefix in the home";
+const OTHER_DATABASE: &str = "ERR On a cluster of one node, a script that has written in a sharded database can use an unsharded one \
+    only if its redis.call spells out SELECT, MOVE or COPY";
 const FLUSHALL_IN_SCRIPT: &str =
     "ERR A script cannot run FLUSHALL in an unsharded database. Use FLUSHDB, or send it outside the script";
+const NEEDS_PRIMARY: &str = carousel_shard::sharding_error!(
+    "ERR This Redis command is not allowed from a script over several slots. Nothing was changed"
+);
 const KILLED: &str = "ERR Script killed by user with SCRIPT KILL...";
 const ALL_KEYS_WHEN_RELAYED: &str =
     carousel_shard::sharding_error!("ERR In a sharded database a script cannot run this command on all keys");
-
-/// A script's own command, from its arguments.
-fn own_command(argv: Argv<'_>, database: Database) -> CommandRef<'_> {
-    CommandRef { spec: lookup(argv.get(0)).expect("the command has been planned"), argv, database }
-}
 
 pub(super) struct Host<'a> {
     handle: Rc<ShardHandle>,
@@ -86,11 +78,10 @@ pub(super) struct Host<'a> {
     program: &'a Program,
     /// The script's own command.
     argv: Argv<'a>,
-    /// The database in which the script has begun.
-    database: Database,
     slot: Option<SlotId>,
     has_written: bool,
-    has_run_in_part: bool,
+    /// On copies, it has been refused a command on all keys.
+    has_wanted_all_keys: bool,
     session: &'a mut Session,
     suspender: Suspender<'a>,
     /// The first look at the clock, and the start of the current slice.
@@ -122,8 +113,9 @@ impl Host<'_> {
                 return error_reply(OUT_OF_MEMORY);
             }
             view.own_slot = handle.first_slot_of(transaction.main_shard());
-        } else if let Keyspace::Copied(copies) = &mut context.keyspace {
-            copies.scripts.begin(program, own_command(argv, caller.database));
+            if let Some(slot) = slot.filter(|_| !program.is_read_only && program.may_leave_slot()) {
+                context.begin_undo(slot);
+            }
         }
         session.client.mode.set_routing(if context.restart == Restart::ByRelay {
             Routing::Relay
@@ -151,10 +143,9 @@ impl Host<'_> {
             limits,
             program,
             argv,
-            database: caller.database,
             slot,
             has_written: false,
-            has_run_in_part: false,
+            has_wanted_all_keys: false,
             session,
             suspender,
             clock_ns: None,
@@ -164,9 +155,8 @@ impl Host<'_> {
         program.run(engine, argv, caller.version, &mut host, &mut reply);
         // The error alone would let the script's earlier writes commit. A script that has caught it has run to its end.
         if let Keyspace::Copied(copies) = &mut host.context.keyspace
-            && copies.is_guarded
-            && copies.scripts.has_wanted_all_keys()
-            && copies.scripts.has_left_after_write()
+            && host.has_wanted_all_keys
+            && copies.workspace.effect_count() > 0
             && reply.starts_with(b"-")
         {
             copies.workspace.refuse(ALL_KEYS_WHEN_RELAYED);
@@ -177,7 +167,7 @@ impl Host<'_> {
         if let Some(run) = host.watched.take() {
             host.handle.enter(host.handle.owner(run.home())).core.tables.record_script(&run);
         }
-        if host.has_written && !is_replicated {
+        if host.has_written && !is_replicated && !host.context.is_undoable() {
             host.suspender.wait(host.context.transaction().extend_to_destinations());
         }
         // `SELECT` in a script does not change the client's database.
@@ -219,7 +209,7 @@ impl Host<'_> {
             _ if self.program.is_read_only && (is_write(spec) || is_publish(spec)) => {
                 Err("ERR Write commands are not allowed from read-only scripts.".into())
             }
-            Plan::Reject(_) => Err(self.outside_slot(command, OTHER_SLOT).into()),
+            Plan::Reject(_) => Err(self.outside_slot(OTHER_SLOT).into()),
             Plan::Relayed(Relayed::Search) => self.query(OwnedCommand::of_caller(caller, spec, argv), out),
             Plan::Session | Plan::Report => {
                 self.execute_without_keys(OwnedCommand::of_caller(caller, spec, argv), out)
@@ -248,7 +238,7 @@ impl Host<'_> {
         if matches!(self.context.keyspace, Keyspace::Stored(_))
             && command.database.lasting_home() != self.slot
         {
-            return Err(self.outside_slot(command.borrowed(), OTHER_SLOT).into());
+            return Err(self.outside_slot(OTHER_SLOT).into());
         }
         out.extend(self.suspender.wait(self.context.query(command, true)));
         Ok(())
@@ -260,13 +250,6 @@ impl Host<'_> {
         out: &mut Vec<u8>,
     ) -> Result<(), Cow<'static, str>> {
         if is_publish(command.spec) && self.session.relays() {
-            // Only a database with a home collects a script's messages. Any other sends them at once.
-            if command.database.lasting_home().is_none() {
-                match &mut self.context.keyspace {
-                    Keyspace::Copied(copies) => copies.scripts.call(&self.handle, command.borrowed()),
-                    Keyspace::Stored(_) => self.stop_if_guarded()?,
-                }
-            }
             self.context.publish(command, true, out);
             return Ok(());
         }
@@ -285,36 +268,30 @@ impl Host<'_> {
     }
 
     fn may_restart(&self, how: Restart) -> bool {
-        self.context.restart == how && !self.context.has_effects
+        self.context.restart == how && (!self.context.has_effects || self.context.is_undoable())
     }
 
-    /// Stops a [guarded](super::guard) script that is about to have its first effect.
-    #[inline]
-    fn stop_if_guarded(&mut self) -> Result<(), &'static str> {
-        if self.context.is_guarded && self.may_restart(Restart::ByRelay) {
-            self.context.restarts_on = self.slot;
-            return Err(UNDECLARED);
-        }
-        Ok(())
-    }
-
-    /// The error for a command that needs more than the script's slot. A relayed script starts again, if it still can.
+    /// The error for a command that needs more than the script's slot. A relayed script stops, and starts again on copies.
     #[cold]
-    fn outside_slot(&mut self, command: CommandRef<'_>, error: &'static str) -> &'static str {
+    fn outside_slot(&mut self, error: &'static str) -> &'static str {
         if self.may_restart(Restart::ByRelay) {
             self.context.restarts_on = self.slot;
-        } else if self.session.relays() && self.slot.is_some() && !self.has_run_in_part {
-            self.has_run_in_part = true;
-            record_partial_run(&self.handle, self.program, own_command(self.argv, self.database), command);
+        } else if self.session.relays() && !self.is_replicated {
+            return OTHER_DATABASE;
         }
-        match self.session.relays() {
-            true if self.context.caller.database.home().is_some() => TOO_LATE_FOR_DATABASE,
-            true if self.slot.is_some() && self.context.caller.database.lasting_home() == self.slot => {
-                SPREAD_KEY
-            }
-            true => UNDECLARED,
-            false => error,
+        error
+    }
+
+    /// The error for a command that a shard has refused after earlier writes.
+    #[cold]
+    fn refused_after_writes(&mut self, refusal: Refusal) -> Cow<'static, str> {
+        let text = refusal.clone().into_relayed_text();
+        if self.context.is_undoable() {
+            self.context.restarts_on = self.slot;
+            self.context.refusal = Some(refusal);
         }
+        // The error may become the script's reply. Its own code would tell the client that nothing was executed.
+        format!("ERR The command was refused, and the script's earlier writes stay: {text}").into()
     }
 
     /// Where commands may not cross slots, neither may the script.
@@ -406,21 +383,21 @@ impl Host<'_> {
         let database = caller.database;
         if let Keyspace::Copied(copies) = keyspace {
             let command = OwnedCommand::of_caller(*caller, spec, argv);
-            admit_to_copies(handle, copies, command.borrowed())?;
-            self.suspender.wait(copies.fetch_for(handle, &command));
-            let effects_before = copies.workspace.effect_count();
-            copies.workspace.execute(&command, caller.version, out);
-            if copies.workspace.effect_count() != effects_before {
-                copies.scripts.record_change();
+            if database.home().is_none() && is_on_all_keys(spec, argv) {
+                self.has_wanted_all_keys = true;
+                return Err(ALL_KEYS_WHEN_RELAYED.into());
             }
+            copies.prefixes.add_command(command.borrowed());
+            // The error alone would let the script's earlier writes commit.
+            if spec.is_coordination() || spec.routes_by_other_than_keys() {
+                copies.workspace.refuse(NEEDS_PRIMARY);
+                return Err(NEEDS_PRIMARY.into());
+            }
+            self.suspender.wait(copies.fetch_for(handle, &command));
+            copies.workspace.execute(&command, caller.version, out);
             return Ok(());
         }
-        self.check_slot(spec, argv, target)
-            .map_err(|error| self.outside_slot(CommandRef { spec, argv, database }, error))?;
-        // Copies cannot serve a `CO.*` command, so the script would only come back.
-        if is_write(spec) && self.context.is_guarded && !spec.is_coordination() {
-            self.stop_if_guarded()?;
-        }
+        self.check_slot(spec, argv, target).map_err(|error| self.outside_slot(error))?;
         if let Some(run) = &mut self.watched {
             run.call(&self.handle.enter(self.handle.owner(run.home())).core.tables, spec, argv);
         }
@@ -453,11 +430,7 @@ impl Host<'_> {
         }
         self.execute_checked(spec, argv, target, out).map_err(|refusal| match refusal {
             Refusal::Answer(text) => text.into(),
-            // The error may become the script's reply. Its code would tell the client to send the script again.
-            _ if had_effects => {
-                format!("ERR The script has run in part, and cannot go on: {}", refusal.into_relayed_text())
-                    .into()
-            }
+            _ if had_effects => self.refused_after_writes(refusal),
             _ => refusal.into_text_for(self.session.is_tls),
         })?;
         self.context.transaction().has_begun |= is_first_write;
@@ -496,6 +469,9 @@ impl Host<'_> {
                 return Err(Refusal::Answer(OTHER_SLOT.into()));
             }
             _ => {
+                if !self.is_replicated {
+                    transaction.keep_changes();
+                }
                 let slots =
                     if is_wide { SlotSet::all(handle) } else { SlotSet::of(handle, key_slots(spec, argv)) };
                 let shards: Vec<_> = slots.parts().iter().map(|(shard, _)| *shard).collect();
@@ -514,27 +490,8 @@ impl Host<'_> {
     }
 }
 
-/// Records a script's next command on copies, and checks that copies can serve it.
-fn admit_to_copies(
-    handle: &ShardHandle,
-    copies: &mut Copies,
-    command: CommandRef<'_>,
-) -> Result<(), &'static str> {
-    let CommandRef { spec, argv, database } = command;
-    // In an unsharded database, the workspace ends the whole transaction at the commands that it cannot serve.
-    let is_sharded = database.home().is_none();
-    if is_sharded && !spec.routes_by_other_than_keys() && uses_all_slots(spec, argv) && spec.keys.first == 0 {
-        copies.scripts.record_exit();
-        copies.scripts.record_all_keys();
-        return Err(ALL_KEYS_WHEN_RELAYED);
-    }
-    copies.scripts.call(handle, command);
-    let needs_primary = spec.is_coordination() || spec.routes_by_other_than_keys();
-    // The request then goes back to its primary, where the command works.
-    if needs_primary && copies.is_guarded && copies.scripts.is_in_slot() {
-        copies.workspace.refuse(NOT_ALLOWED);
-    }
-    if is_sharded && spec.routes_by_other_than_keys() { Err(NOT_ALLOWED) } else { Ok(()) }
+fn is_on_all_keys(spec: &CommandSpec, argv: Argv<'_>) -> bool {
+    !spec.routes_by_other_than_keys() && uses_all_slots(spec, argv) && spec.keys.first == 0
 }
 
 impl carousel_script::Host for Host<'_> {
@@ -601,7 +558,7 @@ impl carousel_script::Host for Host<'_> {
             run.mark_busy();
         }
         // An inline transaction has kept its shard until now. Both yields exchange that for slot locks.
-        match (self.is_replicated, is_busy) {
+        match (self.is_replicated || self.context.is_undoable(), is_busy) {
             (false, _) => self.suspender.wait(self.context.transaction().yield_now()),
             (true, true) => self.suspender.wait(self.context.transaction().yield_frozen()),
             (true, false) => {}

@@ -5,9 +5,9 @@
 //! * On a node without other members it may use any key, and has the node's script lock unless it is
 //!   [confined](carousel_script::Script::is_confined) to its declared keys.
 //! * In a cluster it may use one slot, and its effects are one record.
-//! * In a transaction across nodes it runs on [copies](crate::transaction::copies). So does one that a [guard] has stopped.
+//! * In a transaction across nodes it runs on [copies](crate::transaction::copies). A relayed script that needs a second slot is
+//!   [undone](Transaction::begin_undo), and starts again there.
 
-mod guard;
 mod host;
 mod program;
 
@@ -23,7 +23,6 @@ use carousel_script::{Engine, Options};
 use carousel_shard::Refusal;
 use carousel_shard::command::{Caller, OwnedCommand};
 
-pub(crate) use self::guard::{ScriptRuns, needs_guard};
 use self::host::Host;
 pub(crate) use self::program::{Program, cache, cached, may_write_by_flags};
 use super::context::{Context, Keyspace, Restart};

@@ -7,7 +7,7 @@ use carousel_node::scripting::{LocalScripts, NO_FUNCTION, NOSCRIPT};
 use carousel_protocol::command_table::{CommandId, CommandSpec};
 use carousel_protocol::resp::number::parse_i64;
 use carousel_protocol::resp::{Argv, Version};
-use carousel_script::{Engine, Flags, Function, Host, Mentions, RunHistory, Script, Trial};
+use carousel_script::{Engine, Flags, Function, Host, Mentions, RunHistory, Script};
 
 use crate::plan::{is_script, may_write};
 use crate::worker::ShardHandle;
@@ -28,13 +28,6 @@ impl Code {
         match self {
             Self::Script(script) => script.sha().to_string(),
             Self::Function(function) => function.name().into(),
-        }
-    }
-
-    pub(crate) fn trial(&self) -> &Trial {
-        match self {
-            Self::Script(script) => script.trial(),
-            Self::Function(function) => function.trial(),
         }
     }
 
@@ -94,6 +87,11 @@ impl Program {
     /// See [`Script::is_confined`].
     pub(crate) fn is_confined(&self) -> bool {
         matches!(&self.code, Code::Script(script) if script.is_confined())
+    }
+
+    /// Whether its text leaves open that it needs more than the slot of its declared keys. This is never wrongly false.
+    pub(crate) fn may_leave_slot(&self) -> bool {
+        !self.is_confined() || self.code.mentions().database
     }
 
     /// Whether neither its text nor its earlier runs show that it is quick.

@@ -17,6 +17,7 @@ impl Transaction {
     /// Ends the transaction. Returns what its reply waits for.
     #[must_use]
     pub(crate) fn finish(mut self) -> Waits {
+        self.keep_changes();
         let Some(_script_lock) = self.script_lock.take() else { return self.commit() };
         let handle = self.handle.clone();
         let waits = self.commit();

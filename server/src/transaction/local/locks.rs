@@ -314,6 +314,8 @@ impl Transaction {
             ready: Vec::new(),
             script_lock: None,
             frozen: None,
+            is_undoable: false,
+            suspended_undo: None,
         }
     }
 
@@ -413,8 +415,13 @@ impl Transaction {
 
     /// Turns an inline transaction into one with locks. Nobody else has had the shard, so its slots are free.
     pub(super) fn take_locks(&mut self) {
-        let State::Inline(kept) = &self.state else { return };
-        let shard = kept.id;
+        let Some(shard) = self.inline_shard() else { return };
+        // The shard's thread must not run while changes are kept back: see `Transactions::set_collected_aside`.
+        let may_keep_back = shard == self.handle.id || self.frozen.is_some();
+        if !may_keep_back {
+            self.keep_changes();
+        }
+        let State::Inline(kept) = &self.state else { unreachable!("seen above") };
         let mut entered = kept.enter();
         let core = &mut entered.core;
         let id = core.new_transaction();
@@ -430,9 +437,7 @@ impl Transaction {
             let _ = core.transactions().extend_lock(id, &LockRequest::Slots(usable), false);
         }
         let shards = Vec::from_iter(core.locks.holds_lock(&id).then_some(shard));
-        // The shard's thread must not run while changes are kept back: see `Transactions::set_collected_aside`.
-        let may_keep_back = shard == self.handle.id || self.frozen.is_some();
-        self.record = self.record.filter(|_| self.handle.has_other_members() && may_keep_back);
+        self.record = self.record.filter(|_| self.makes_one_record() && may_keep_back);
         let has_written = self.record.is_none() && core.transactions().record_collected(id);
         drop(entered);
         // The shard stays kept until `act` has set the collected changes aside, and has found the ready keys.

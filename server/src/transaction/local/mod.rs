@@ -12,6 +12,7 @@ mod brief;
 mod commit;
 mod locks;
 mod ready_keys;
+mod undo;
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -24,6 +25,7 @@ use carousel_protocol::resp::{Argv, ReplyWriter};
 use carousel_protocol::{ShardId, SlotId, key_slot};
 use carousel_runtime::current;
 use carousel_shard::command::{Caller, OwnedCommand, Scope};
+use carousel_shard::transaction::SuspendedUndo;
 use carousel_shard::{Consistency, Refusal, Request, Shard};
 use carousel_wal::transactions::TransactionId;
 
@@ -55,6 +57,10 @@ pub(crate) struct Transaction {
     ready: Vec<KeyPlace>,
     script_lock: Option<ScriptLock>,
     frozen: Option<Frozen>,
+    /// See [`Self::is_undoable`].
+    is_undoable: bool,
+    /// What undoes its changes, while it is under locks and outside its shard.
+    suspended_undo: Option<Box<SuspendedUndo>>,
 }
 
 enum State {
@@ -133,6 +139,9 @@ impl Transaction {
         let record = self.record.as_mut().filter(|record| record.shard == shard);
         if record.is_some() {
             core.collect();
+            if let Some(suspended) = self.suspended_undo.take() {
+                core.transactions().resume_undo(*suspended);
+            }
         }
         let ready = &mut self.ready;
         let (result, has_recorded) = core.act(*id, |core| {
@@ -146,6 +155,7 @@ impl Transaction {
         if let Some(record) = record {
             record.aside_bytes += core.effects.len_bytes();
             core.transactions().set_collected_aside(*id);
+            self.suspended_undo = core.transactions().suspend_undo();
         }
         result
     }
@@ -329,6 +339,7 @@ impl Transaction {
 
     /// Must precede every await. The changes so far become records.
     pub(crate) fn prepare_to_wait(&mut self) {
+        self.keep_changes();
         self.take_locks();
         self.end_record();
     }
@@ -347,9 +358,14 @@ impl Transaction {
         self.take_locks();
     }
 
+    /// Whether its changes stay out of the log until its end, even under locks.
+    fn makes_one_record(&self) -> bool {
+        self.handle.has_other_members() || self.is_undoable
+    }
+
     /// Lets other tasks and threads use its shard between two of its commands. In a cluster its changes still make one record.
     pub(crate) fn let_go_of_shard(&mut self) {
-        if self.handle.has_other_members() {
+        if self.makes_one_record() {
             self.freeze()
         } else {
             self.prepare_to_wait()

@@ -13,7 +13,7 @@ const COPIED_BYTES_MAX: u64 = 64 << 20;
 const NAMED_MAX: usize = 8;
 
 /// Nothing watches the requests of a sharded database.
-const UNWATCHED_TAGS: &str = "a rule parts keys with one hash tag if it spreads only some of them. A script can then fail if it uses such a key after a write, and has not declared it";
+const UNWATCHED_TAGS: &str = "a rule parts keys with one hash tag if it spreads only some of them. Scripts on such keys then slow down, because each call copies them between nodes";
 
 pub(super) struct Harm {
     pub(super) of_scripts: Vec<String>,
@@ -55,7 +55,6 @@ impl Harm {
 
 impl Spread<'_> {
     fn harm_to_scripts(&self) -> Vec<String> {
-        let is_parted_late = |row: &Prefix| self.keeps_one_of(&row.uses.fails_apart_from);
         let exceeds_limit = |row: &Prefix| self.copied_bytes(row) > Some(COPIED_BYTES_MAX);
         let slows_down = |row: &Prefix| {
             self.copied_bytes(row).is_some()
@@ -68,15 +67,6 @@ impl Spread<'_> {
             human::bytes(sizes.max().unwrap_or(0))
         };
         let warnings = [
-            self.names(is_parted_late).map(|names| {
-                format!("scripts on {names} could fail after they have written, because the rule parts them from undeclared keys")
-            }),
-            self.names(|row| row.uses.fails_after_write && !is_parted_late(row)).map(|names| {
-                format!(
-                    "scripts on {names} use undeclared keys after they have written, so they would slow down, and a rare branch could \
-                     fail halfway until the cluster has learnt of it"
-                )
-            }),
             self.names(|row| row.uses.uses_all_keys)
                 .map(|names| format!("scripts on {names} would fail, because they call KEYS or another command on all keys")),
             self.names(exceeds_limit).map(|names| {
@@ -91,13 +81,9 @@ impl Spread<'_> {
         warnings.into_iter().flatten().collect()
     }
 
-    /// Whether keys of one of these prefixes stay in the home.
-    fn keeps_one_of(&self, prefixes: &BTreeSet<String>) -> bool {
-        prefixes.iter().any(|prefix| !self.goal.spreads_all(prefix.as_bytes()))
-    }
-
+    /// Whether keys that share a hash tag with those of a row stay in the home.
     fn parts_tag(&self, row: &Prefix) -> bool {
-        self.keeps_one_of(&row.uses.shares_tag_with)
+        row.uses.shares_tag_with.iter().any(|prefix| !self.goal.spreads_all(prefix.as_bytes()))
     }
 
     /// The most that a script of a row would copy between nodes. `None` if all its scripts stay in one slot.

@@ -48,9 +48,6 @@ fn a_rule_is_warned_of_only_for_the_prefixes_that_it_spreads() {
     let tagged: Row = ("cart:", 500, |uses| _ = uses.shares_tag_with.insert("user:".into()));
     assert!(warnings(&[tagged], only("cart:")).contains("same hash tag"));
     assert_eq!(warnings(&[tagged], Rule::ALL), "");
-    let late: Row = ("cart:", 500, |uses| _ = uses.fails_apart_from.insert("user:".into()));
-    assert!(warnings(&[late], only("cart:")).contains("fail after they have written"));
-    assert_eq!(warnings(&[late], Rule::ALL), "");
     assert!(warnings(&[CACHE, ("", 0, |uses| uses.uses_all_keys = true)], only("cache:")).contains("KEYS"));
 }
 

@@ -51,8 +51,9 @@ pub use data::sort::{looked_up_keys, looks_up_keys};
 pub use data::sorted_set::members_in_range;
 pub use data::stream::SplitRead;
 pub use effect::{
-    Audience, DirtyFlag, Effect, EffectError, EffectIter, EffectSink, EffectsBuf, Interest, Items, ItemsBuf,
-    ItemsIter, KeyPlace, KeyTracker, WeakDirtyFlag, append_payload, join_payloads, without_deleted_keys,
+    Audience, DirtyFlag, Effect, EffectError, EffectIter, EffectSink, EffectsBuf, HeldNews, Interest, Items,
+    ItemsBuf, ItemsIter, KeyPlace, KeyTracker, WeakDirtyFlag, append_payload, join_payloads,
+    without_deleted_keys,
 };
 pub use effect::{
     NewEntry, Row, Rows, RowsBuf, Scored, StreamChange, describe_changes, has_ranges, partial_copy_name,
@@ -81,5 +82,5 @@ pub use keyspace::sampler::{Sampler, Samples, SlotMeter};
 pub use keyspace::slot_set::SlotSet;
 pub use keyspace::stream_pieces::StreamPosition;
 pub use keyspace::tables::strays::{store_stray_count, stray_count_subject};
-pub use keyspace::tables::{Changed, Drawn, KeyAt, KeyCounters, Lent, Prefix, Tables};
+pub use keyspace::tables::{Changed, Drawn, KeyAt, KeyCounters, Lent, Prefix, Tables, UndoLog};
 pub use now::Now;

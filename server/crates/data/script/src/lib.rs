@@ -19,7 +19,6 @@ mod script;
 mod shebang;
 #[cfg(test)]
 mod tests;
-mod trial;
 
 pub use engine::{Engine, Options, Outcome};
 pub use flags::Flags;
@@ -28,4 +27,3 @@ pub use host::{Host, LogLevel};
 pub use library::{Declaration, Function, Library};
 pub use mentions::Mentions;
 pub use script::{Script, Sha, SourceError};
-pub use trial::Trial;

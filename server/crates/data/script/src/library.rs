@@ -5,9 +5,8 @@ use std::sync::Arc;
 use crate::flags::Flags;
 use crate::history::RunHistory;
 use crate::mentions::Mentions;
-use crate::script::{Sha, SourceError};
+use crate::script::SourceError;
 use crate::shebang::Shebang;
-use crate::trial::Trial;
 
 /// One version of a library. Clones share the source, and engines load them only once.
 #[derive(Clone, Debug)]
@@ -21,8 +20,6 @@ pub(crate) struct Parts {
     declarations: Vec<Declaration>,
     /// One for each declaration.
     histories: Vec<RunHistory>,
-    /// One for each declaration.
-    trials: Vec<Trial>,
 }
 
 /// What a library passed to `redis.register_function`, apart from the callback.
@@ -50,11 +47,8 @@ impl Library {
     /// Rebuilds a library from the stored parts of one that [`Self::load`] returned. Nothing runs.
     pub fn from_parts(name: String, source: &[u8], declarations: Vec<Declaration>) -> Self {
         let histories = declarations.iter().map(|_| RunHistory::new()).collect();
-        let sha = Sha::of(source);
-        let id_of = |name: &str| Sha::of(format!("{sha} {name}").as_bytes()).short();
-        let trials = declarations.iter().map(|function| Trial::new(id_of(&function.name))).collect();
         let mentions = Mentions::of(source);
-        Self(Arc::new(Parts { name, source: source.into(), mentions, declarations, histories, trials }))
+        Self(Arc::new(Parts { name, source: source.into(), mentions, declarations, histories }))
     }
 
     /// The name in the shebang.
@@ -88,12 +82,6 @@ impl Function {
     #[inline]
     pub fn history(&self) -> &RunHistory {
         &self.library.0.histories[self.index]
-    }
-
-    /// Whether its runs have stayed in their slots. Another version of its library starts a new trial.
-    #[inline]
-    pub fn trial(&self) -> &Trial {
-        &self.library.0.trials[self.index]
     }
 
     /// The name as it was registered.

@@ -15,8 +15,6 @@ pub struct Mentions {
     pub other_keys: bool,
     /// `SELECT`, `MOVE` or `COPY ... DB`.
     pub database: bool,
-    /// The same, where another command may have run before.
-    pub late_database: bool,
     /// An `FT.*` command.
     pub searches: bool,
 }
@@ -28,10 +26,7 @@ impl Mentions {
         let tokens = if is_read { tokens(source) } else { Vec::new() };
         let other_keys = !is_read || !uses_only_declared_keys(&tokens);
         let searches = tokens.windows(3).any(|three| matches!(three, [b"'" | b"\"", b"FT" | b"ft", b"."]));
-        let before = before_last_database(&tokens);
-        let late_database = before.is_some_and(may_run_command);
-        Self { other_keys, database: before.is_some(), late_database, searches, ..Self::default() }
-            .with(source)
+        Self { other_keys, database: names_database(&tokens), searches, ..Self::default() }.with(source)
     }
 
     /// Adds the commands that a text names, in any case.
@@ -63,21 +58,17 @@ pub(crate) fn tokens(source: &[u8]) -> Vec<&[u8]> {
         .collect()
 }
 
-/// What comes before the last call that [names a database](Mentions::database). Any call whose first argument is such a name
-/// counts, because scripts rename `redis.call`.
-fn before_last_database(tokens: Tokens<'_>) -> Option<Tokens<'_>> {
+/// Whether a call [names a database](Mentions::database). Any call whose first argument is such a name counts, because scripts
+/// rename `redis.call`.
+fn names_database(tokens: Tokens<'_>) -> bool {
     let is = |token: &[u8], word: &str| token.eq_ignore_ascii_case(word.as_bytes());
     let has_db_option =
         tokens.windows(3).any(|three| matches!(three, [b"'" | b"\"", word, b"'" | b"\""] if is(word, "db")));
-    let names_database = |five: &[&[u8]]| matches!(five, [b"(", b"'" | b"\"", name, _, b","] if is(name, "select") || is(name, "move") || is(name, "copy") && has_db_option);
-    // The token before the parenthesis is that call's own.
-    tokens.windows(5).rposition(names_database).map(|last| &tokens[..last.saturating_sub(1)])
-}
-
-fn may_run_command(tokens: Tokens<'_>) -> bool {
+    let is_about_databases =
+        |name| is(name, "select") || is(name, "move") || is(name, "copy") && has_db_option;
     tokens
-        .iter()
-        .any(|token| matches!(*token, b"call" | b"pcall" | b"for" | b"while" | b"repeat" | b"function"))
+        .windows(5)
+        .any(|five| matches!(five, [b"(", b"'" | b"\"", name, _, b","] if is_about_databases(name)))
 }
 
 /// What follows `KEYS[n]`. Functions get their keys as `keys`.
@@ -139,15 +130,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_database_is_named_late_if_a_command_may_come_first() {
-        for (source, is_late) in [
-            ("redis.call('SELECT', ARGV[1]) return redis.call('INCR', 'a')", false),
+    fn a_call_that_selects_moves_or_copies_names_a_database() {
+        for (source, names_database) in [
+            ("redis.call('SELECT', ARGV[1]) return redis.call('INCR', 'a')", true),
             ("redis.call('SET', 'a', 'move') return select('#', redis.call('COPY', 'a', 'b'))", false),
             ("redis.call('INCR', 'a') redis.pcall(\"select\", 1)", true),
             ("for _, key in ipairs(KEYS) do redis.call('MOVE', key, 1) end", true),
             ("local run = redis.call run('DEL', 'b') run('COPY', 'a', 'b', 'DB', 1)", true),
         ] {
-            assert_eq!(Mentions::of(source.as_bytes()).late_database, is_late, "{source}");
+            assert_eq!(Mentions::of(source.as_bytes()).database, names_database, "{source}");
         }
     }
 

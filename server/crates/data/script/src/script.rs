@@ -12,7 +12,6 @@ use crate::limits::{MEMORY_BYTES_DEFAULT, SOURCE_BYTES_MAX};
 use crate::lua::{Error, State};
 use crate::mentions::Mentions;
 use crate::shebang::{self, Malformed, Shebang};
-use crate::trial::Trial;
 
 /// A script that compiles. Clones share the source, and engines compile them only once.
 #[derive(Clone, Debug)]
@@ -27,7 +26,6 @@ pub(crate) struct Parts {
     mentions: Mentions,
     is_confined: bool,
     history: RunHistory,
-    trial: Trial,
 }
 
 /// Why a script or library was refused. The text is a complete error reply.
@@ -92,7 +90,6 @@ impl Script {
             mentions: Mentions::of(source),
             is_confined: crate::confined::is_confined(source),
             history: RunHistory::new(),
-            trial: Trial::new(sha.short()),
         })))
     }
 
@@ -105,12 +102,6 @@ impl Script {
     #[inline]
     pub fn history(&self) -> &RunHistory {
         &self.0.history
-    }
-
-    /// Whether its runs have stayed in their slots.
-    #[inline]
-    pub fn trial(&self) -> &Trial {
-        &self.0.trial
     }
 
     /// What the source names.

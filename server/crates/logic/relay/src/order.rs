@@ -38,8 +38,6 @@ pub struct Traits {
     pub carries_messages: bool,
     /// It is a script that may turn out to need any slot, so requests on other slots wait for its execution.
     pub may_widen: bool,
-    /// It must get [`Options::is_guarded`](crate::Options::is_guarded).
-    pub is_guarded: bool,
     /// It names a script by its digest.
     pub needs_sources: bool,
     /// It is a blocking command, which is dropped once its client has left.

@@ -12,7 +12,7 @@
 //! | 4 each | their lengths; then their bytes | | | |
 //!
 //! [`Options`] and any [`ClientMarks`] follow in postcard, then the number of queued commands (4 bytes), and each of those as a
-//! request without options. The highest bit of that number says that the request [is guarded](Options::is_guarded).
+//! request without options.
 
 use std::ops::Range;
 
@@ -35,7 +35,7 @@ const HAS_WRITE_QUORUM: u8 = 16;
 const HAS_MARKS: u8 = 32;
 const MIXED: u8 = 64;
 const QUEUES: u8 = 128;
-/// A bit in the number of queued commands, because the flags have none left.
+/// The last release sets this bit in the number of queued commands. It is ignored.
 const GUARDED: u32 = 1 << 31;
 pub(crate) const RESULT_HEADER_BYTES: usize = 5;
 
@@ -78,9 +78,6 @@ pub struct Options {
     pub is_part: bool,
     /// The client caches what its scripts read.
     pub tracks_reads: bool,
-    /// The request must not write at its primary before its scripts have ended, and gets [`Status::NeedsOtherSlots`] instead.
-    #[serde(skip)]
-    pub is_guarded: bool,
     /// The marks are encoded apart, and only if any is set.
     #[serde(skip)]
     pub client: ClientMarks,
@@ -163,8 +160,7 @@ pub fn encode(out: &mut Vec<u8>, request: Request<'_>, write_quorum: Option<u8>,
     if let Some(marks) = marks {
         append(out, &marks);
     }
-    let guard = if options.is_guarded { GUARDED } else { 0 };
-    out.extend_from_slice(&(options.queued.len() as u32 | guard).to_le_bytes());
+    out.extend_from_slice(&(options.queued.len() as u32).to_le_bytes());
     for command in &options.queued {
         let OwnedCommand { spec, database, counts_as_use, .. } = *command;
         encode(
@@ -246,7 +242,6 @@ impl Decoded {
                 (options.client, *rest) = postcard::take_from_bytes(rest).ok()?;
             }
             let queued = u32::from_le_bytes(take(rest)?);
-            options.is_guarded = queued & GUARDED != 0;
             for _ in 0..queued & !GUARDED {
                 options.queued.push(Self::read(all, rest, args)?.request(all, args).into());
                 args.truncate(this.args.end);
@@ -371,18 +366,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_guard_and_the_queued_commands_survive_each_other() {
+    fn a_request_that_the_last_release_has_marked_keeps_its_commands() {
         let exec = OwnedCommand::command(Database::MAIN, &[b"EXEC"]);
-        let queued = vec![OwnedCommand::command(Database::MAIN, &[b"GET", b"k"]); 2];
-        let mut bytes = Vec::new();
-        for is_guarded in [true, false] {
-            let options = Options { queued: queued.clone(), is_guarded, ..Options::default() };
+        let encoded = |queued| {
+            let mut bytes = Vec::new();
+            let options = Options { queued, ..Options::default() };
             encode(&mut bytes, exec.request(SlotId::new(7).unwrap(), Version::Resp2), None, Some(&options));
-        }
-        let mut requests = Requests::decode(bytes);
-        for (index, is_guarded) in [true, false].into_iter().enumerate() {
-            let options = requests.take_transaction(index);
-            assert_eq!((options.is_guarded, options.queued.len()), (is_guarded, 2));
-        }
+            bytes
+        };
+        let mut bytes = encoded(vec![OwnedCommand::command(Database::MAIN, &[b"GET", b"k"]); 2]);
+        // Without commands, their number ends the request.
+        bytes[encoded(Vec::new()).len() - 1] |= GUARDED.to_le_bytes()[3];
+        assert_eq!(Requests::decode(bytes).take_transaction(0).queued.len(), 2);
     }
 }

@@ -32,6 +32,8 @@ pub(crate) struct PendingEvent {
     pub(crate) reign: u32,
     /// Set at the first check, when its write has become a record.
     pub(crate) wait: Option<CommitWait>,
+    /// The number by which it can be [withdrawn](EventQueue::withdraw), or 0.
+    undoable: u64,
 }
 
 impl PendingEvent {
@@ -42,9 +44,15 @@ impl PendingEvent {
 
 impl EventQueue {
     /// Adds events. Those of a `transaction` wait for its end.
-    pub(crate) fn push(&mut self, slots: &Slots, transaction: Option<TransactionId>, events: Vec<KeyEvent>) {
+    pub(crate) fn push(
+        &mut self,
+        slots: &Slots,
+        transaction: Option<TransactionId>,
+        undoable: u64,
+        events: Vec<KeyEvent>,
+    ) {
         for event in events {
-            let pending = PendingEvent { reign: slots.slot(event.slot).reign(), event, wait: None };
+            let pending = PendingEvent { reign: slots.slot(event.slot).reign(), event, wait: None, undoable };
 
             if self.bytes >= EVENT_BYTES_MAX {
                 self.dropped += 1;
@@ -70,6 +78,15 @@ impl EventQueue {
                 self.held.entry(transaction).or_default().push(pending);
             } else {
                 self.pending.push(pending);
+            }
+        }
+    }
+
+    /// Drops the events of changes that have been undone.
+    pub(crate) fn withdraw(&mut self, undoable: u64) {
+        for events in self.held.values_mut().chain([&mut self.pending]) {
+            for pending in events.extract_if(.., |pending| pending.undoable == undoable) {
+                self.bytes -= pending.bytes();
             }
         }
     }

@@ -431,7 +431,7 @@ impl Shard {
         let ticket = self.receipts.take_wanted();
         self.run_command(now, request, out, room);
         if !self.tables.coordination.timers.is_empty() {
-            self.sessions.change_timers(&mut self.tables, now);
+            self.change_timers(now);
         }
         self.tables.set_read_only(false);
         self.confirm_without_lease(seen);

@@ -193,6 +193,7 @@ pub struct Shard {
     expire_cycle: ExpireCycle,
     /// Changes are not recorded until the whole transaction has run.
     is_collecting: bool,
+    undoable: Option<routing::undo::Undoable>,
     /// What a transaction that takes no locks has seen so far.
     seen_inline: replication::read_waits::Seen,
     /// Whether reads leave keys whose time has come, apart from a cut.
@@ -253,6 +254,7 @@ impl Shard {
             checkpoint: None,
             expire_cycle: ExpireCycle::new(),
             is_collecting: false,
+            undoable: None,
             seen_inline: Default::default(),
             keeps_due: false,
             lease_rules: Default::default(),

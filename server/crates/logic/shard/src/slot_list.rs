@@ -87,10 +87,7 @@ impl Shard {
                 }
             }
         } else {
-            let mut open = served.clone();
-            for (earlier, done) in stamp.ticket.iter().flat_map(|ticket| self.receipts.flushes_of(*ticket)) {
-                open.retain(|slot| !done.contains(*slot) || self.slots.is_outdated(*slot, *earlier));
-            }
+            let open = self.unflushed(&served, stamp);
             self.run_on_slots(now, (command, version), &open, &mut out, room);
             if let Some(ticket) = stamp.ticket.filter(|_| !open.is_empty() && out.first() == Some(&b'+')) {
                 self.receipts.remember_flush(ticket, open.into_iter().collect());
@@ -98,6 +95,15 @@ impl Shard {
             Found::Reply(Blob(out))
         };
         Listed { found, missed, refusal, waits: self.end_inline(now, (&served, false), room) }
+    }
+
+    /// Those of `slots` that no flush with the stamp's ticket has flushed here.
+    pub(crate) fn unflushed(&self, slots: &[SlotId], stamp: &Stamp) -> Vec<SlotId> {
+        let mut open = slots.to_vec();
+        for (earlier, done) in stamp.ticket.iter().flat_map(|ticket| self.receipts.flushes_of(*ticket)) {
+            open.retain(|slot| !done.contains(*slot) || self.slots.is_outdated(*slot, *earlier));
+        }
+        open
     }
 
     /// Admits a search to those of `slots` that can be read here. Returns them, and why another one cannot. Adds what a

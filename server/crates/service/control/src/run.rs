@@ -309,7 +309,6 @@ async fn run_until_stopped(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDi
     spawn(control.clone().store_own_sync_policy());
     spawn(compression::watch_remaining_values(control.view.clone()));
     spawn(control.clone().offer_password());
-    spawn(control.clone().store_wide_scripts());
     spawn(control.clone().reload_certificates());
     spawn(control.clone().refill_when_stuck());
     spawn(control.usage.clone().run());

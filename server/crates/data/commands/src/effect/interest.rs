@@ -144,7 +144,7 @@ impl Interest {
         }
     }
 
-    /// Tells those who wait for the key that the effect changes. What changes all keys is told by [`Self::tell_where`].
+    /// Tells those who wait for the key that the effect changes. What changes all keys is told key by key.
     pub(super) fn tell(&mut self, slot: SlotId, database: Database, effect: &Effect<'_>) {
         if !self.watches.is_empty() {
             let concerned = self.watches.follow(slot, database, effect);

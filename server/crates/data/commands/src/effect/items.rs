@@ -144,6 +144,11 @@ impl ItemsBuf {
     pub fn items(&self) -> Items<'_> {
         Items(&self.bytes)
     }
+
+    /// The items, unless there is none.
+    pub fn some(&self) -> Option<Items<'_>> {
+        (!self.is_empty()).then(|| self.items())
+    }
 }
 
 impl<'v> FromIterator<&'v [u8]> for ItemsBuf {

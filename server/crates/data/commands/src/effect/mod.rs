@@ -7,13 +7,16 @@
 mod changes;
 mod codec;
 mod describe;
+mod held;
 mod interest;
+pub(crate) mod inverse;
 mod items;
 mod partial_copy;
 mod pruning;
 mod rows;
 mod sink;
 mod stream;
+mod stream_inverse;
 #[cfg(test)]
 mod tests;
 pub(crate) mod watches;
@@ -25,6 +28,7 @@ use carousel_store::{KeyHasher, NewValue, Table};
 pub(crate) use changes::{Aspect, Cause, Change};
 pub use codec::{EffectError, EffectIter, has_ranges};
 pub use describe::{describe_changes, relocation_mark};
+pub use held::HeldNews;
 pub use interest::{DirtyFlag, Interest, KeyPlace, WeakDirtyFlag};
 pub use items::{Items, ItemsBuf, ItemsIter, Scored, encode_score};
 pub(crate) use partial_copy::parse_reserved_copy;

@@ -7,7 +7,8 @@ use carousel_protocol::{Database, SlotId};
 
 use super::changes::{self, Cause, Change};
 use super::codec::put_database;
-use super::{Effect, EffectIter, Interest};
+use super::held::NewsItem;
+use super::{Effect, EffectIter, HeldNews, Interest};
 use crate::event_classes::EventClasses;
 
 /// Makes one payload of several on the same slot, in their order: each begins with database 0.
@@ -115,6 +116,7 @@ pub struct EffectSink {
     /// Effects pushed since the start, kept or not.
     pushed: u64,
     kept: Kept,
+    held: Option<HeldNews>,
 }
 
 /// Effects to be recorded, encoded, grouped by slot in the order they came.
@@ -190,6 +192,30 @@ impl EffectSink {
             Some(name) => self.interest.wake((slot, Database::RESERVED, name.into())),
             None => self.interest.tell_where(slot, |database, _| database == Database::RESERVED),
         }
+    }
+
+    /// Adds to `held` what waiting and tracking clients would hear from now on, until [`Self::take_news`].
+    pub fn hold_news(&mut self, held: HeldNews) {
+        self.held = Some(held);
+    }
+
+    /// Ends [`Self::hold_news`].
+    pub fn take_news(&mut self) -> HeldNews {
+        self.held.take().unwrap_or_default()
+    }
+
+    /// Tells the clients what was held.
+    pub fn tell_news(&mut self, held: &HeldNews) {
+        let author = std::mem::take(&mut self.author);
+        for (NewsItem { slot, database, audience }, effect) in held.iter() {
+            self.tell(audience, slot, database, &effect);
+        }
+        self.author = author;
+    }
+
+    /// Tells those who wait for a key that it goes with all keys of its database.
+    pub(crate) fn tell_waiters(&mut self, slot: SlotId, database: Database, key: &[u8]) {
+        self.tell(Audience::WAITERS, slot, database, &Effect::Delete { key });
     }
 
     /// Tells `tracker` of changes from now on, while its audience says that clients track keys.
@@ -410,9 +436,19 @@ impl EffectSink {
             return self.tell(audience, slot, into, &Effect::Set { key: to, value: &[], expire_at_ms: None });
         }
         // Coordination state has no keyspace events, and no client caches it.
-        let audience = if database == Database::RESERVED { audience & Audience::WAITERS } else { audience };
+        let mut audience =
+            if database == Database::RESERVED { audience & Audience::WAITERS } else { audience };
         if audience & Audience::EVENTS != 0 {
             changes::note(&mut self.changes, slot, database, self.cause, effect);
+        }
+        if let Some(held) = &mut self.held {
+            // An author hears nothing of its own change. Told later, the tracker would also forget the author's reads since.
+            let later =
+                audience & (Audience::WAITERS | if self.author == 0 { Audience::TRACKING } else { 0 });
+            if later != 0 {
+                held.push(NewsItem { slot, database, audience: later }, effect);
+            }
+            audience &= !later;
         }
         if audience & Audience::WAITERS != 0 {
             self.interest.tell(slot, database, effect);

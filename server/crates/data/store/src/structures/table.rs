@@ -75,6 +75,13 @@ pub struct TakenKey {
     stamp: Stamp,
 }
 
+impl TakenKey {
+    /// Bytes that it takes from the allocator.
+    pub fn heap_bytes(&self) -> usize {
+        self.entry.heap_bytes()
+    }
+}
+
 enum Segments {
     One(Segment),
     Many(Box<Directory>),
@@ -304,6 +311,16 @@ impl Table {
         }
     }
 
+    /// Cuts the key's string to at most `len` bytes.
+    pub fn truncate(&mut self, hash: u64, key: &[u8], len: usize) {
+        self.change(hash, key, |entry| {
+            let old_len = entry.as_ref().string().map_or(0, <[u8]>::len);
+            if old_len > len {
+                entry.splice(len..old_len, &[]);
+            }
+        });
+    }
+
     /// As [`Self::change_collection`] for one of that type, which begins empty where the key is missing or holds another.
     pub(super) fn make_or_change_collection<R>(
         &mut self,
@@ -352,6 +369,15 @@ impl Table {
     pub fn take(&mut self, hash: u64, key: &[u8]) -> Option<TakenKey> {
         let stamp = self.stamp(hash, key)?;
         self.remove_entry(hash, key).map(|entry| TakenKey { entry, stamp })
+    }
+
+    /// As [`Self::take`], but the key keeps its place and its expiry, and holds an empty string.
+    pub fn take_value(&mut self, hash: u64, key: &[u8]) -> Option<TakenKey> {
+        let stamp = self.stamp(hash, key)?;
+        self.change_entry(hash, key, |entry| {
+            let empty = Entry::new(entry.tag(), key, NewValue::String(&[]), entry.as_ref().expire_at_ms());
+            TakenKey { entry: std::mem::replace(entry, empty), stamp }
+        })
     }
 
     /// Puts what was taken out under this name, in the place of what has it; without copying a big collection.

@@ -110,10 +110,7 @@ pub fn apply(state: &mut ClusterState, command: &ConfigCommand) -> ConfigReply {
         ConfigCommand::ChangeLibraries(change) => check_created(state)
             .and_then(|()| state.libraries.apply(change))
             .map(|()| ConfigReply::Applied { version: state.version }),
-        ConfigCommand::AddWideScripts(ids) => check_created(state).map(|()| {
-            state.wide_scripts.add(ids);
-            ConfigReply::Done
-        }),
+        ConfigCommand::AddWideScripts(_) => Ok(ConfigReply::Done),
         ConfigCommand::ChangeIndexes(change) => check_created(state)
             .and_then(|()| state.indexes.apply(change))
             .map(|()| ConfigReply::Applied { version: state.version }),

@@ -27,7 +27,6 @@ mod timelines;
 mod tls_ports;
 mod users;
 mod version;
-mod wide_scripts;
 
 pub use apply::apply;
 pub use databases::{DatabaseChange, DatabaseModes, WantedModes};
@@ -53,4 +52,3 @@ pub use state::{
 pub use timelines::Timelines;
 pub use users::{StoredUser, UserChange, UserEdits, Users};
 pub use version::{PEER_VERSION, PEER_VERSION_MIN};
-pub use wide_scripts::{WIDE_SCRIPTS_MAX, WideScripts};

@@ -86,8 +86,6 @@ pub struct ClusterState {
     pub timelines: super::Timelines,
     /// The lone nodes whose data the cluster continues: the one that brought its keys, or else all that had slots at first.
     pub former_ids: BTreeSet<NodeId>,
-    /// The scripts that have left their slot after a write.
-    pub wide_scripts: super::WideScripts,
     /// By setting, the last edits of the nodes' files that have counted, oldest first.
     pub taken_lines: BTreeMap<String, Vec<super::TakenLine>>,
     /// The secret of the peer port, unless the members have `cluster-secret-file`.
@@ -423,7 +421,7 @@ pub enum ConfigCommand {
         /// Its process.
         incarnation: Incarnation,
     },
-    /// Adds to [`ClusterState::wide_scripts`].
+    /// Changes nothing. The last release sends it, and its logs have it.
     AddWideScripts(Vec<u64>),
     /// Stores those of a node's edited lines that the cluster has not taken yet. Replies [`ConfigReply::Applied`].
     TakeLines(NodeId, Vec<super::LineEdit>),

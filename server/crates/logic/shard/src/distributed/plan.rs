@@ -50,7 +50,6 @@ pub struct Transaction {
     pub(super) is_batch: bool,
     /// Keys that a script or a `SORT` has used without naming them.
     pub(super) discovered: BTreeSet<SlotKey>,
-    is_guarded: bool,
     pub(super) modes: Modes,
 }
 
@@ -67,20 +66,8 @@ impl Transaction {
             once: None,
             is_batch: false,
             discovered: BTreeSet::new(),
-            is_guarded: false,
             modes: Modes::spanning(Vec::new()),
         }
-    }
-
-    /// Marks it as a request on one slot that runs on copies as a precaution. Only the driver reads the mark.
-    #[must_use]
-    pub fn guarded(self, is_guarded: bool) -> Self {
-        Self { is_guarded, ..self }
-    }
-
-    /// What [`Self::guarded`] has set.
-    pub fn is_guarded(&self) -> bool {
-        self.is_guarded
     }
 
     /// Lets it use these unsharded and mixed databases too. They ascend by number, and have their homes.

@@ -16,6 +16,7 @@ use carousel_protocol::feed::Positions;
 use serde::{Deserialize, Serialize};
 
 use super::Feed;
+use super::flush_cut::FlushCuts;
 use crate::context::Context;
 use crate::slot::Serve;
 use crate::{ShardConfig, Slots};
@@ -74,7 +75,7 @@ pub fn join_positions(reports: &[Positions]) -> Result<Positions, String> {
     }
 }
 
-/// The cut that a shard takes part in.
+/// The cuts that a shard takes part in: at most one for a backup, and those of flushes.
 #[derive(Default)]
 pub(crate) struct Cutting {
     /// Its id and its deadline.
@@ -83,18 +84,29 @@ pub(crate) struct Cutting {
     is_closed: bool,
     /// Set while the shard is paused, and nothing has changed since.
     positions: Option<Positions>,
+    pub(crate) flushes: FlushCuts,
 }
 
 impl Cutting {
     #[inline]
     pub(crate) fn is_closed(&self) -> bool {
-        self.is_closed
+        self.is_closed | self.flushes.is_closed()
+    }
+
+    /// Whether it takes part in a cut that is no flush.
+    pub(crate) fn is_for_backup(&self) -> bool {
+        self.attempt.is_some()
+    }
+
+    /// Ends that cut.
+    pub(crate) fn end(&mut self) {
+        *self = Self { flushes: std::mem::take(&mut self.flushes), ..Self::default() };
     }
 
     /// Whether transactions across nodes and hand-overs must not begin.
     #[inline]
     pub(crate) fn is_draining(&self) -> bool {
-        self.attempt.is_some()
+        self.attempt.is_some() || !self.flushes.is_empty()
     }
 
     /// Whether not even a transaction that has begun may lock a slot for writing.

@@ -7,6 +7,7 @@
 
 mod backlog;
 pub mod cut;
+pub mod flush_cut;
 mod history;
 pub(crate) mod request;
 mod standby;

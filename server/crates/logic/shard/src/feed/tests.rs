@@ -1,12 +1,14 @@
-use carousel_commands::{Effect, EffectsBuf, Now};
+use carousel_commands::{DirtyFlag, Effect, EffectsBuf, Now};
 use carousel_protocol::feed::{Entry, Positions};
 use carousel_protocol::resp::{Reply, Version, parse_reply};
 use carousel_protocol::{Database, Incarnation, key_slot};
 
 use super::FeedQuery;
 use super::cut::{CutAnswer, CutAttempt, CutStep, ROUNDS};
+use super::flush_cut::{FlushAnswer, FlushStep, LAPSED};
 use crate::command::OwnedCommand;
 use crate::fixture::NODES;
+use crate::receipts::Stamp;
 use crate::testing::{NOW, lone_shard, request, room, run, write_log};
 use crate::{Refusal, Shard};
 
@@ -147,4 +149,56 @@ fn a_standby_applies_each_published_batch_once_and_no_other() {
     standby(&mut shard, "OPEN", None).unwrap();
     assert_eq!(stage(&mut shard, "10 1"), Err("SUPERSEDED".into()));
     assert_eq!(attempt(&mut shard, "RPUSH k y"), Ok(Reply::Integer(2)));
+}
+
+fn close_for_flush(shard: &mut Shard, id: u64) {
+    for step in [FlushStep::Drain, FlushStep::Close] {
+        assert_eq!(shard.flush_step(NOW, id, step), FlushAnswer::Done);
+    }
+}
+
+fn flush_in_cut(shard: &mut Shard, id: u64) -> Result<(), Refusal> {
+    let stamp = Stamp::new(None, DirtyFlag::default());
+    let flush = request("FLUSHDB");
+    let listed = shard.flush_in_cut(NOW, id, (&flush, Version::Resp2), (&[key_slot(b"k")], &stamp), &room)?;
+    assert_eq!(listed.missed, []);
+    Ok(())
+}
+
+#[test]
+fn a_shard_serves_nothing_between_its_close_and_its_last_flush() {
+    let mut shard = lone_shard();
+    run(&mut shard, "SET k 1");
+    close_for_flush(&mut shard, 1);
+    close_for_flush(&mut shard, 2);
+    for id in [1, 2] {
+        assert_eq!(attempt(&mut shard, "GET k"), Err(Refusal::Locked));
+        assert_eq!(attempt(&mut shard, "SET k 2"), Err(Refusal::Locked));
+        assert_eq!(flush_in_cut(&mut shard, id), Ok(()));
+    }
+    assert_eq!(attempt(&mut shard, "GET k"), Ok(Reply::Null));
+}
+
+#[test]
+fn a_shard_that_has_waited_too_long_for_a_flush_serves_again_and_refuses_it() {
+    let mut shard = lone_shard();
+    close_for_flush(&mut shard, 1);
+    shard.upkeep().tick_feed(Now { mono_ns: 1_000_000_000, ..NOW });
+    run(&mut shard, "SET k 1");
+    assert_eq!(shard.flush_step(NOW, 1, FlushStep::Close), FlushAnswer::Failed(LAPSED.into()));
+    assert_eq!(flush_in_cut(&mut shard, 1), Err(Refusal::Unavailable(LAPSED.into())));
+    assert_eq!(run(&mut shard, "GET k"), "$1|1|");
+}
+
+#[test]
+fn a_flush_and_the_cut_of_a_backup_wait_for_each_other() {
+    let mut shard = lone_shard();
+    close_for_flush(&mut shard, 1);
+    assert_eq!(shard.control().cut_step(NOW, ATTEMPT, CutStep::Drain), CutAnswer::Wait);
+    assert_eq!(flush_in_cut(&mut shard, 1), Ok(()));
+    assert!(matches!(shard.control().cut_step(NOW, ATTEMPT, CutStep::Drain), CutAnswer::Done(_)));
+    assert_eq!(shard.flush_step(NOW, 2, FlushStep::Drain), FlushAnswer::Done);
+    assert_eq!(shard.flush_step(NOW, 2, FlushStep::Close), FlushAnswer::Wait);
+    shard.control().cut_step(NOW, ATTEMPT, CutStep::Release);
+    assert_eq!(shard.flush_step(NOW, 2, FlushStep::Close), FlushAnswer::Done);
 }

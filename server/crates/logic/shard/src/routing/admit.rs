@@ -26,16 +26,18 @@ impl Shard {
     #[inline]
     pub fn admit(&self, slot: SlotId, write: bool) -> Result<(), Refusal> {
         self.admit_slot(slot, write)?;
-        if write && (self.cut.is_closed() || self.tables.has_coordination()) {
-            self.admit_write(slot)
-        } else {
-            Ok(())
-        }
+        let may_be_stopped = match write {
+            true => self.cut.is_closed() || self.tables.has_coordination(),
+            false => self.cut.flushes.is_closed(),
+        };
+        if may_be_stopped { self.admit_unless_stopped(slot, write) } else { Ok(()) }
     }
 
     #[inline(never)]
-    fn admit_write(&self, slot: SlotId) -> Result<(), Refusal> {
-        self.admit_unless_standby(slot)?;
+    fn admit_unless_stopped(&self, slot: SlotId, write: bool) -> Result<(), Refusal> {
+        if write {
+            self.admit_unless_standby(slot)?;
+        }
         self.admit_during_cut()
     }
 
@@ -166,7 +168,7 @@ impl Shard {
         self.participation.admit_all_whole(&self.slots, &self.tables)
     }
 
-    /// Makes a write wait during a cut, unless its transaction has begun.
+    /// Makes a request wait during a cut, unless its transaction has begun.
     #[inline]
     pub(crate) fn admit_during_cut(&self) -> Result<(), Refusal> {
         if self.cut.is_closed() && !self.locks.is_acting() && !self.is_collecting() {
@@ -193,6 +195,11 @@ impl Shard {
     /// over, and must not be held for want of replicas.
     pub(crate) fn admit_write_on_all(&self) -> Result<(), Refusal> {
         self.admit_during_cut()?;
+        self.admit_write_on_all_slots()
+    }
+
+    /// As [`Self::admit_write_on_all`], without regard to cuts.
+    pub(crate) fn admit_write_on_all_slots(&self) -> Result<(), Refusal> {
         self.tables
             .coordinated_slots()
             .into_iter()

@@ -7,7 +7,7 @@ use carousel_protocol::feed::Positions;
 use carousel_protocol::resp::{Argv, ReplyWriter};
 
 use crate::context::context;
-use crate::feed::cut::{CutAnswer, CutAttempt, CutStep, Cutting, is_drained};
+use crate::feed::cut::{CutAnswer, CutAttempt, CutStep, is_drained};
 use crate::feed::request::write_page;
 use crate::feed::{FeedPage, FeedQuery, LoneHistory};
 use crate::view::{Control, Log, Upkeep};
@@ -22,6 +22,9 @@ impl Upkeep<'_> {
         let shard = &mut *self.0;
         if shard.cut.is_late(now) {
             shard.end_cut();
+        }
+        while let Some(flush) = shard.cut.flushes.late(now) {
+            shard.end_flush_cut(flush);
         }
         shard.feed.commit(&shard.config, &shard.slots, &shard.turn);
         if shard.feed.stop_if_unread(now) {
@@ -48,6 +51,8 @@ impl Control<'_> {
             CutStep::Drain | CutStep::Pause if !is_drained(&shard.slots, &shard.tables) => {
                 return CutAnswer::Wait;
             }
+            // Other shards may have flushed already.
+            CutStep::Drain if shard.cut.flushes.is_closed() => return CutAnswer::Wait,
             CutStep::AwaitLocks | CutStep::Pause if shard.locks.has_locks() => return CutAnswer::Wait,
             CutStep::Drain | CutStep::AwaitLocks => {}
             CutStep::Close => shard.cut.close(),
@@ -80,7 +85,7 @@ impl Shard {
     }
 
     pub(crate) fn end_cut(&mut self) {
-        self.cut = Cutting::default();
+        self.cut.end();
         self.tables.keep_due(self.keeps_due);
         self.turn.news = true;
         self.resume_hand_overs();

@@ -26,7 +26,8 @@ impl Shard {
         self.turn.news |= !events.is_empty();
 
         let transaction = self.locks.acting().filter(|transaction| self.locks.holds_lock(transaction));
-        self.events.push(&self.slots, transaction, events);
+        let undoable = self.undoable.as_ref().map_or(0, |undoable| undoable.number);
+        self.events.push(&self.slots, transaction, undoable, events);
     }
 
     /// Queues the events of keys that have expired or been evicted between commands.

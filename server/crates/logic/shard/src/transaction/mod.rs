@@ -16,12 +16,15 @@
 mod loan;
 mod locks;
 mod other_logs;
+#[cfg(test)]
+mod undo_tests;
 
 pub use self::loan::{Borrower, Loan};
 pub use self::locks::LockRequest;
 pub use self::locks::Locks;
 pub use self::other_logs::CommitBoard;
 pub(crate) use self::other_logs::OtherLogs;
+pub use crate::routing::undo::SuspendedUndo;
 
 #[cfg(test)]
 mod tests {

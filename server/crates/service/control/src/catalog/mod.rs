@@ -10,4 +10,3 @@ pub(crate) mod local_reads;
 pub(crate) mod settings;
 pub(crate) mod sync_policy;
 pub mod users;
-pub(crate) mod wide_scripts;

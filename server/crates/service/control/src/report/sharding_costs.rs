@@ -37,7 +37,6 @@ impl Control {
         let mut answer = ShardingCosts::default();
         answer.costs.extend(all.into_values().filter(is_spread));
         answer.costs.sort_by_key(|cost| std::cmp::Reverse(cost.weight()));
-        answer.wide_scripts = state.wide_scripts.ids().len() as u64;
         Ok(answer)
     }
 }

@@ -14,7 +14,7 @@ struct ByDatabase {
     value: fn(&Cost) -> u64,
 }
 
-const COUNTERS: [ByDatabase; 5] = [
+const COUNTERS: [ByDatabase; 4] = [
     ByDatabase {
         name: "carousel_cross_slot_requests_total",
         help: "Requests of this node's clients that have run as transactions across slots.",
@@ -35,11 +35,6 @@ const COUNTERS: [ByDatabase; 5] = [
         help: "Requests across slots that have got the error LIMIT.",
         value: |cost| cost.limit_errors,
     },
-    ByDatabase {
-        name: "carousel_script_partial_runs_total",
-        help: "Scripts at this node's primaries that have written, and have then been refused another slot.",
-        value: |cost| cost.partial_runs,
-    },
 ];
 
 pub(super) fn write(out: &mut Exposition, view: &NodeView) {
@@ -50,9 +45,4 @@ pub(super) fn write(out: &mut Exposition, view: &NodeView) {
             family.sample(&[("db", &format!("db{database}"))], value(cost));
         }
     }
-    out.gauge(
-        "carousel_wide_scripts",
-        "Scripts and functions that the cluster remembers, because they have left their slot after a write.",
-        view.map().state.wide_scripts.ids().len(),
-    );
 }

@@ -1,6 +1,6 @@
 //! Counts what requests cost because their keys are spread, by prefix.
 //!
-//! Only requests across slots and partial runs of scripts come here. A request on one slot costs nothing.
+//! Only requests across slots come here. A request on one slot costs nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,7 +28,6 @@ pub struct Cost {
     pub scripts: u64,
     pub copied_bytes: u64,
     pub limit_errors: u64,
-    pub partial_runs: u64,
 }
 
 impl std::ops::AddAssign for Cost {
@@ -37,7 +36,6 @@ impl std::ops::AddAssign for Cost {
         self.scripts += other.scripts;
         self.copied_bytes += other.copied_bytes;
         self.limit_errors += other.limit_errors;
-        self.partial_runs += other.partial_runs;
     }
 }
 
@@ -101,7 +99,7 @@ impl UsedPrefixes {
     }
 }
 
-/// The costs of this node's clients, and the partial runs at its primaries.
+/// The costs of this node's clients.
 #[derive(Default)]
 pub struct CostsByPrefix {
     databases: Mutex<BTreeMap<u16, Table>>,
@@ -132,7 +130,7 @@ impl CostsByPrefix {
         for database in used.iter().copied().chain(prefixes.database.filter(|_| used.is_empty())) {
             databases.entry(database).or_default().total += cost;
         }
-        let has_script = cost.scripts + cost.partial_runs > 0;
+        let has_script = cost.scripts > 0;
         for Used { database, prefix } in &prefixes.used {
             let table = databases.entry(*database).or_default();
             let row = table.row(prefix, now.mono_ns);
@@ -207,7 +205,6 @@ impl Row {
         self.cost.scripts += cost.scripts;
         self.cost.copied_bytes += cost.copied_bytes;
         self.cost.limit_errors += cost.limit_errors;
-        self.cost.partial_runs += cost.partial_runs;
     }
 
     fn add_partners<'a>(&mut self, prefixes: impl Iterator<Item = &'a str>) {
@@ -240,7 +237,7 @@ mod tests {
     use super::*;
 
     const NOW: Now = Now { unix_ms: 0, mono_ns: 0, unix_us_part: 0 };
-    const SCRIPT: Cost = Cost { requests: 1, scripts: 1, copied_bytes: 10, limit_errors: 0, partial_runs: 0 };
+    const SCRIPT: Cost = Cost { requests: 1, scripts: 1, copied_bytes: 10, limit_errors: 0 };
 
     fn count(costs: &CostsByPrefix, database: Database, keys: &[&str]) {
         let mut prefixes = UsedPrefixes::default();

@@ -6,7 +6,6 @@ mod cache;
 mod functions;
 mod local;
 mod running;
-mod unstored;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -17,7 +16,6 @@ pub use functions::{Functions, stored};
 pub use local::LocalScripts;
 use parking_lot::Mutex;
 pub use running::{Kind, RunGuard, Running};
-pub use unstored::UnstoredScripts;
 
 /// The reply to `EVALSHA` with an unknown digest.
 pub const NOSCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
@@ -29,7 +27,6 @@ pub const NO_FUNCTION: &str = "ERR Function not found";
 pub struct Scripts {
     pub cache: ScriptCache,
     pub running: Running,
-    pub unstored: UnstoredScripts,
     functions: Mutex<Arc<Functions>>,
     /// Grows whenever `functions` changes.
     functions_generation: AtomicU64,

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use carousel_protocol::command_table::{CommandId, CommandSpec, Flags, Merge};
+use carousel_protocol::command_table::{CommandId, CommandSpec, Merge};
 use carousel_protocol::resp::Argv;
 use carousel_protocol::{Database, SlotId, key_slot};
 
@@ -27,14 +27,9 @@ pub struct ScriptRun {
     keys: BTreeSet<u64>,
     /// Their sizes before their first use.
     bytes: u64,
-    /// The prefixes that it has declared, or has used before its first write.
-    early: BTreeSet<String>,
-    /// Its other prefixes.
-    late: BTreeSet<String>,
+    prefixes: BTreeSet<String>,
     /// The slot in which a sharded database would start it. Without one, it would run on copies of its keys.
     slot: Option<SlotId>,
-    has_written: bool,
-    leaves_slot_after_write: bool,
     /// What the keys of its commands on all keys begin with.
     listed: BTreeSet<String>,
 }
@@ -49,11 +44,8 @@ impl ScriptRun {
             home,
             keys: BTreeSet::new(),
             bytes: 0,
-            early: BTreeSet::new(),
-            late: BTreeSet::new(),
+            prefixes: BTreeSet::new(),
             slot: None,
-            has_written: false,
-            leaves_slot_after_write: false,
             listed: BTreeSet::new(),
         }
     }
@@ -81,13 +73,9 @@ impl ScriptRun {
             self.listed.insert(prefix_of(start_of_listed_keys(spec, argv)).into());
         }
         for key in spec.key_indices(argv).map(|index| argv.get(index)) {
-            // Only the first key of another slot decides: after it, the script runs on copies.
-            if self.slot.take_if(|slot| *slot != key_slot(key)).is_some() {
-                self.leaves_slot_after_write = self.has_written;
-            }
+            self.slot = self.slot.filter(|slot| *slot == key_slot(key));
             self.add_key(tables, key);
         }
-        self.has_written |= spec.flags.contains(Flags::WRITE);
     }
 
     fn add_key(&mut self, tables: &Tables, key: &[u8]) {
@@ -96,9 +84,8 @@ impl ScriptRun {
         }
         self.bytes += tables.size_of_key(self.home, self.database, key);
         let prefix = prefix_of(key);
-        if !self.early.contains(prefix) && !self.late.contains(prefix) {
-            let prefixes = if self.has_written { &mut self.late } else { &mut self.early };
-            prefixes.insert(prefix.into());
+        if !self.prefixes.contains(prefix) {
+            self.prefixes.insert(prefix.into());
         }
     }
 }
@@ -203,28 +190,24 @@ impl Tables {
     /// Records a run of a script that has ended.
     #[cold]
     pub fn record_script(&mut self, run: &ScriptRun) {
-        let ScriptRun { name, database, early, late, .. } = run;
+        let ScriptRun { name, database, prefixes, .. } = run;
         self.prefixes.record(*database, &run.listed, |known| {
             add_names(&mut known.uses.scripts, [name]);
             known.uses.uses_all_keys = true;
         });
-        if run.slot.is_some() && early.len() + late.len() == 1 {
+        if run.slot.is_some() && prefixes.len() == 1 {
             return;
         }
-        for (these, others) in [(early, late), (late, early)] {
-            self.prefixes.record(*database, these, |known| {
-                add_names(&mut known.uses.fails_apart_from, others);
-                known.is_frequent |= run.pace == Pace::Frequent;
-                if run.slot.is_some() {
-                    add_names(&mut known.uses.shares_tag_with, early.iter().chain(late));
-                    add_names(&mut known.tagged.scripts, [name]);
-                    known.tagged.copied_bytes = known.tagged.copied_bytes.max(run.bytes);
-                } else {
-                    add_names(&mut known.uses.scripts, [name]);
-                    known.uses.fails_after_write |= run.leaves_slot_after_write;
-                    known.uses.copied_bytes = known.uses.copied_bytes.max(run.bytes);
-                }
-            });
-        }
+        self.prefixes.record(*database, prefixes, |known| {
+            known.is_frequent |= run.pace == Pace::Frequent;
+            if run.slot.is_some() {
+                add_names(&mut known.uses.shares_tag_with, prefixes);
+                add_names(&mut known.tagged.scripts, [name]);
+                known.tagged.copied_bytes = known.tagged.copied_bytes.max(run.bytes);
+            } else {
+                add_names(&mut known.uses.scripts, [name]);
+                known.uses.copied_bytes = known.uses.copied_bytes.max(run.bytes);
+            }
+        });
     }
 }

@@ -112,8 +112,8 @@ impl Known {
     /// Adds what is known of another prefix, or of the same one elsewhere.
     pub fn merge(&mut self, other: &Self) {
         self.uses.merge(&other.uses);
-        let PrefixUses { scripts, fails_apart_from, shares_tag_with, .. } = &mut self.uses;
-        for names in [scripts, fails_apart_from, shares_tag_with] {
+        let PrefixUses { scripts, shares_tag_with, .. } = &mut self.uses;
+        for names in [scripts, shares_tag_with] {
             while names.len() > NAMES_MAX {
                 names.pop_last();
             }
@@ -128,8 +128,8 @@ impl Known {
     /// A number that grows whenever something is learnt.
     fn extent(&self) -> u64 {
         let uses = &self.uses;
-        let names = [&uses.scripts, &uses.fails_apart_from, &uses.shares_tag_with, &self.tagged.scripts];
-        let flags = [uses.fails_after_write, uses.uses_all_keys, uses.has_locks, self.is_frequent];
+        let names = [&uses.scripts, &uses.shares_tag_with, &self.tagged.scripts];
+        let flags = [uses.uses_all_keys, uses.has_locks, self.is_frequent];
         let name_count = uses.commands.len() + names.into_iter().map(BTreeSet::len).sum::<usize>();
         let flag_count: u64 = flags.into_iter().map(u64::from).sum();
         name_count as u64 + flag_count + uses.copied_bytes + self.tagged.copied_bytes + self.command_bytes

@@ -8,6 +8,7 @@ mod observed;
 mod sampled;
 pub(crate) mod strays;
 mod tracked;
+mod undo;
 mod usage_data;
 
 use std::ops::ControlFlow;
@@ -22,6 +23,7 @@ pub use self::compression::Drawn;
 pub use self::lending::Lent;
 use self::observed::Observed;
 pub use self::observed::{Changed, Prefix};
+pub use self::undo::UndoLog;
 use super::access::{Access, Tracking};
 use super::coordination::CoordinationWork;
 use super::databases::{DatabaseKeys, Databases, SlotKeys, WalkPosition, database_after};
@@ -112,6 +114,8 @@ pub struct Tables {
     /// See [`Self::bytes_max`].
     bytes_max: usize,
     observed: Observed,
+    /// Set while changes may be undone.
+    undo: Option<Box<UndoLog>>,
     /// What a stream remembers of its producers, unless `XCFGSET` says otherwise.
     pub producer_window: carousel_store::Window,
     /// What the running command has done to coordination state.
@@ -163,6 +167,7 @@ impl Tables {
             is_read_only: false,
             bytes_max: usize::MAX,
             observed: Observed::default(),
+            undo: None,
             producer_window: Default::default(),
             coordination: CoordinationWork::default(),
             sampler: Sampler::new(hasher.hash(b"sampler")),
@@ -459,6 +464,7 @@ impl Tables {
         if !table.is_empty() && database != Database::RESERVED {
             self.forget_flushed();
         }
+        self.save_table(slot, database, table);
     }
 
     /// Gives a key another name or database; returns whether it was there.
@@ -653,6 +659,7 @@ impl Tables {
     }
 
     fn remove_expired(&mut self, at: KeyAt, key: &[u8], effects: &mut EffectSink) {
+        self.save_value(at, key);
         if self.change_existing(at, key, |table| table.remove(at.hash, key)) {
             effects.by_nobody(|effects| effects.push(at.slot, at.database, Effect::Delete { key }));
             self.note_write(at, key, true);
@@ -670,6 +677,10 @@ impl Tables {
         effects: &mut EffectSink,
     ) -> usize {
         if self.keeps_due || !self.may_change_on_read(at) || self.modes.is_stray(at.slot, at.database, key) {
+            return 0;
+        }
+        // Due fields are hidden, so their removal can wait until no change may be undone.
+        if self.undo.is_some() {
             return 0;
         }
         let removed = self.change_table((at.slot, at.database, key), |table, hasher| {
@@ -694,6 +705,7 @@ impl Tables {
     ) -> bool {
         effects.push(at.slot, at.database, Effect::Set { key, value, expire_at_ms });
         self.note_write(at, key, false);
+        self.save_value(at, key);
         let existed = self.change_table((at.slot, at.database, key), |table, hasher| {
             table.set(hasher, at.hash, key, value, expire_at_ms)
         });
@@ -707,6 +719,7 @@ impl Tables {
     /// Removes a key, with an effect if it was there; returns whether it was.
     pub fn remove(&mut self, at: KeyAt, key: &[u8], effects: &mut EffectSink) -> bool {
         self.note_write(at, key, false);
+        self.save_value(at, key);
         let existed = self.change_existing(at, key, |table| table.remove(at.hash, key));
         if existed {
             effects.push(at.slot, at.database, Effect::Delete { key });
@@ -727,6 +740,7 @@ impl Tables {
             self.note_write(at, key, false);
             self.note_write(KeyAt { database, ..at }, to, false);
         }
+        self.save_for_rename(at, key, (database, to));
         let existed = self.move_key(at, key, (database, to));
         if existed {
             effects.push(at.slot, at.database, Effect::Rename { key, database, to });
@@ -736,16 +750,20 @@ impl Tables {
 
     /// Sets or takes away the expiry of a key that is there, with an effect.
     pub fn set_expire(&mut self, at: KeyAt, key: &[u8], expire_at_ms: Option<u64>, effects: &mut EffectSink) {
+        let effect = Effect::Expire { key, expire_at_ms };
+        self.save_for(at, key, &effect);
         if self.change_existing(at, key, |table| table.set_expire(at.hash, key, expire_at_ms)) {
-            effects.push(at.slot, at.database, Effect::Expire { key, expire_at_ms });
+            effects.push(at.slot, at.database, effect);
             self.note_write(at, key, false);
         }
     }
 
     /// Writes into a key's value, with an effect.
     pub fn patch(&mut self, at: KeyAt, key: &[u8], offset: usize, bytes: &[u8], effects: &mut EffectSink) {
-        effects.push(at.slot, at.database, Effect::Patch { key, offset: offset as u64, bytes });
+        let effect = Effect::Patch { key, offset: offset as u64, bytes };
+        effects.push(at.slot, at.database, effect);
         self.note_write(at, key, false);
+        self.save_for(at, key, &effect);
         self.change_table((at.slot, at.database, key), |table, hasher| {
             table.patch(hasher, at.hash, key, offset, bytes);
         });
@@ -768,6 +786,7 @@ impl Tables {
             return 0;
         };
         self.note_write(at, key, false);
+        self.save_for(at, key, effect);
         let (changed, is_gone) = self.change_table((at.slot, at.database, key), |table, hasher| {
             let keys_before = table.len();
             let changed = effect.apply_at(table, hasher, at.hash, at.database);
@@ -830,6 +849,7 @@ impl Tables {
             }
             self.tell_of_all(slot, &databases, effects);
             effects.push(slot, databases[0], Effect::Swap { with: databases[1] });
+            self.save_for_swap(slot, databases);
             self.swap_tables(slot, databases);
         }
     }
@@ -837,12 +857,13 @@ impl Tables {
     /// Tells those who wait for a key of these databases that changes when all of their keys go: one that any of them has.
     fn tell_of_all(&self, slot: SlotId, databases: &[Database], effects: &mut EffectSink) {
         let has = |database, key: &[u8]| self.table(slot, database).get(self.hasher.hash(key), key).is_some();
-        if !effects.interest().is_empty() {
-            effects.change_interest(|interest| {
-                interest.tell_where(slot, |of, key| {
-                    databases.contains(&of) && databases.iter().any(|&database| has(database, key))
-                });
-            });
+        if effects.interest().is_empty() {
+            return;
+        }
+        for (_, of, key) in effects.interest().places_of(slot) {
+            if databases.contains(&of) && databases.iter().any(|&database| has(database, &key)) {
+                effects.tell_waiters(slot, of, &key);
+            }
         }
     }
 

@@ -100,6 +100,48 @@ impl Entries {
         true
     }
 
+    /// Adds an entry at any place. The stream must have none of that id.
+    pub(super) fn insert<'v>(
+        &mut self,
+        id: StreamId,
+        pairs: impl Iterator<Item = (&'v [u8], &'v [u8])> + Clone,
+    ) {
+        // A block grows only at its end, so its later entries leave it and come back.
+        let block = self.block_of(id).and_then(|at| self.blocks.get(at)).filter(|block| block.last_id() > id);
+        let copy =
+            |entry: StreamEntry<'_>| Vec::from_iter(entry.items().map(|item| item.as_bytes().to_vec()));
+        let later = block.into_iter().flat_map(Block::iter).filter(|entry| entry.id > id);
+        let later: Vec<_> = later.map(|entry| (entry.id, copy(entry))).collect();
+        for (id, _) in &later {
+            self.remove(*id);
+        }
+        self.insert_behind_block(id, pairs);
+        for (id, items) in &later {
+            let pairs = items.as_chunks().0.iter().map(|[field, value]| (&field[..], &value[..]));
+            self.insert_behind_block(*id, pairs);
+        }
+    }
+
+    /// Adds an entry whose id is greater than all of [its block](Self::block_of).
+    fn insert_behind_block<'v>(
+        &mut self,
+        id: StreamId,
+        pairs: impl Iterator<Item = (&'v [u8], &'v [u8])> + Clone,
+    ) {
+        self.len += 1;
+        if let Some(block) = self.block_of(id).and_then(|at| self.blocks.get_mut(at)) {
+            self.block_bytes -= block.heap_bytes();
+            let fits = block.append(id, pairs.clone());
+            self.block_bytes += block.heap_bytes();
+            if fits {
+                return;
+            }
+        }
+        let block = Block::new(id, pairs, 0);
+        self.block_bytes += block.heap_bytes();
+        self.blocks.insert(self.blocks.seek(|block| block.base() <= id), block);
+    }
+
     /// Removes an entry; returns whether it was there.
     pub(super) fn remove(&mut self, id: StreamId) -> bool {
         let Some(at) = self.block_of(id) else { return false };

@@ -87,6 +87,13 @@ impl Stream {
         }
     }
 
+    /// Puts back an entry that was deleted or trimmed. The header stays.
+    pub fn put_back<'v>(&mut self, id: StreamId, pairs: impl Iterator<Item = (&'v [u8], &'v [u8])> + Clone) {
+        if self.entries.get(id).is_none() {
+            self.entries.insert(id, pairs);
+        }
+    }
+
     /// Deletes an entry; returns whether it was there.
     pub fn remove(&mut self, id: StreamId) -> bool {
         let was_there = self.entries.remove(id);

@@ -74,6 +74,9 @@ class Subscribers(Trials):
                 if await publisher.call("PING") != "PONG":
                     receiving.cancel()
                     return False
+                # Only a client that sends something learns that its node has lost power.
+                assert subscriber.stream
+                subscriber.stream[1].write(b"PING\r\n")
                 assert elapsed_s() < deadline_s, f"a connected subscriber at {endpoint} misses messages on {channel}"
             return receiving.result()
 
@@ -81,8 +84,10 @@ class Subscribers(Trials):
         """Returns false if the connection ends before all messages have come."""
         assert subscriber.stream
         with suppress(OSError, EOFError):
-            for _ in range(self.MESSAGES):
-                await read_reply(subscriber.stream[0])
+            messages = 0
+            while messages < self.MESSAGES:
+                reply = await read_reply(subscriber.stream[0])
+                messages += reply[0] == "message"
             return True
         return False
 

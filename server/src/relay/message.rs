@@ -194,7 +194,11 @@ pub(crate) enum Response {
     Scope(Box<crate::all_nodes::scope::Answer>),
     /// For each request that the chunk completes: the subscriptions that its messages have matched. `None` if the chunk is refused.
     Delivered(Option<Vec<usize>>),
-    FlushStep(FlushAnswer),
+    /// With the version of the node's map.
+    FlushStep {
+        answer: FlushAnswer,
+        map_version: u64,
+    },
 }
 
 /// A [`Response::Results`] that does not own its bytes.

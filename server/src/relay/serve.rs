@@ -70,9 +70,7 @@ pub(crate) async fn execute(handle: Rc<ShardHandle>, call: Call, mut origin: Ori
         Call::Flush { command, slots, cut } => {
             Box::pin(list(&handle, command, slots, stamp(), Some(cut))).await
         }
-        Call::FlushStep(id, step) => {
-            Response::FlushStep(crate::all_nodes::flush::serve_step(&handle, id, step))
-        }
+        Call::FlushStep(id, step) => crate::all_nodes::flush::serve_step(&handle, id, step),
         Call::Scope(question) => {
             Response::Scope(Box::new(Box::pin(crate::all_nodes::scope::serve(&handle, *question)).await))
         }

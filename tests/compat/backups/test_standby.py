@@ -92,6 +92,7 @@ def test_a_planned_switch_loses_nothing_and_can_be_reversed(tmp_path):
     with proxy(first) as client:
         assert sum(client.llen(f"{{{account}}}log") for account in moments.ACCOUNTS) == load.transfers
         rival = client.execute_command("CO.OPEN", "lock", 600_000)
+        assert client.execute_command("CO.LOCK", "lock", rival, 1, "QUEUE") is not None
         assert eventually("the lock passes on", lambda: client.execute_command("CO.LOCK", "lock", rival, 1)) > token
 
 

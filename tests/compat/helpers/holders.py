@@ -159,7 +159,7 @@ def holding(directory, clients, **settings):
 
 
 def empty(port):
-    """Empties a lone node between two tests. A flush alone would leave the locks of an earlier test taken for their ttl."""
+    """Empties a lone node between two tests. A flush alone would leave their locks taken for the ttl."""
     with Client(port) as client:
         for key in client.call("KEYS", "*"):
             if client.call("TYPE", key) == "zset":

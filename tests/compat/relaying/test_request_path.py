@@ -358,9 +358,13 @@ def test_a_flush_whose_response_is_lost_does_not_run_again(nodes, connect, enter
     client, writer, keys = enter(way), connect(nodes[0].proxy_port, WAYS[way][2]), tags_at(nodes[0])
     store(client, keys, "old")
     old_links = links(PROXY, nodes[1], nodes[0])
-    with held(link.responses for link in old_links):
-        client.send([flush])
-        soon("the flush has run", lambda: fetch(writer, keys) == [None, None])
+    with ExitStack() as stack:
+        # The steps before a flush need their responses. Its own waits for the commit.
+        with held(link.requests for link in links(REPLICATION, nodes[0], *nodes[1:])):
+            client.send([flush])
+            soon("the flush has run", lambda: not info(nodes[0], "keyspace"))
+            stack.enter_context(held(link.responses for link in old_links))
+        assert fetch(writer, keys) == [None, None]
         store(writer, keys, "new")
         for link in old_links:
             link.break_at_dialler()

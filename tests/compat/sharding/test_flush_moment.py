@@ -62,3 +62,16 @@ def test_a_flush_that_cannot_reach_all_slots_changes_nothing(tmp_path, stop_serv
     assert refused.text.startswith("CLUSTERDOWN"), refused
     values = [ask(cluster.nodes[0].port, "GET", key) for key in KEYS]
     assert {value for value in values if not isinstance(value, Error)} == {"1"}
+
+
+def test_flushes_succeed_while_slots_move(cluster):
+    first, second, _ = cluster.nodes
+    with Client(first.proxy_port) as writer, Client(second.proxy_port) as flusher, ThreadPoolExecutor() as pool:
+        for target in (first, second):
+            moving = pool.submit(cluster.admin, "migrate", "--slots", "0-9000", "--to", target.address, "--wait")
+            while not moving.done():
+                writing = pool.submit(write_together, writer, 1)
+                assert flusher.call("FLUSHDB") == "OK"
+                writing.result()
+                assert writer.call("EXISTS", *KEYS) in (0, len(KEYS))
+            moving.result()

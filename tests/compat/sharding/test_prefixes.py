@@ -119,9 +119,6 @@ def test_requests_in_the_home_have_the_rules_of_one_server(tmp_path):
             assert script("'SORT', 'waiting', 'BY', 'session:*', 'LIMIT', 0, 0, 'ALPHA'") == []
             assert script("'FT.SEARCH', 'local', '*', 'NOCONTENT'") == [1, "doc:1"]
             assert "has spread keys" in script("'FT.SEARCH', 'wide', '*'").text
-            for text in ("'KEYS', '*'", "'DBSIZE'"):
-                assert "cannot run this command on all keys" in script(text).text
-            assert script("'STRLEN', 'cache:1'") == 100
             assert client.pipeline(*multi(["KEYS", "wait*"], ["LLEN", "waiting"]))[-1] == [["waiting"], 5_000]
             assert client.call("FT.SEARCH", "wide", "*", "NOCONTENT", "INKEYS", 1, "cache:doc:1") == [1, "cache:doc:1"]
             subscriber.call("SUBSCRIBE", "news")
@@ -129,6 +126,10 @@ def test_requests_in_the_home_have_the_rules_of_one_server(tmp_path):
             assert script("'PUBLISH', 'news', 3") >= 1 and client.call("PUBLISH", "news", 4) >= 1
             assert [message[2] for message in subscriber.replies(4)] == ["1", "2", "3", "4"]
     assert copied_bytes(cluster) == 0
+    leaves_home = "redis.call('INCR', 'left') return redis.call(unpack(ARGV))"
+    for command in (["KEYS", "*"], ["DBSIZE"]):
+        assert "cannot run this command on all keys" in ask(node.port, "EVAL", leaves_home, 0, *command).text
+    assert [ask(node.port, "EVAL", leaves_home, 0, "STRLEN", "cache:1"), ask(node.port, "GET", "left")] == [100, "1"]
 
     workers = [Client(node.port) for node in cluster.nodes * 2]
     for count, worker in enumerate(workers, 1):

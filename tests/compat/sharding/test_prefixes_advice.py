@@ -29,9 +29,10 @@ def fill(node, pattern, count, size):
 
 
 def claim(node, queue, jobs):
-    """Runs a script that writes, and then uses an undeclared key."""
-    assert ask(node.port, "RPUSH", queue, 7) == 1
+    """Runs a script that writes, and then uses an undeclared key. Its queue is large enough to be worth a warning."""
+    assert ask(node.port, "RPUSH", queue, 7, "x" * 5000) == 2
     assert ask(node.port, "EVAL", CLAIM, 1, queue, jobs) == "7"
+    assert ask(node.port, "DEL", queue) == 1
 
 
 def advice(node, *options):

@@ -85,8 +85,8 @@ def test_a_rare_branch_of_a_script_or_a_function_runs_once(cluster, clients):
 def test_nobody_learns_of_a_script_that_meets_a_limit(cluster, clients, work_us):
     """A busy script has let go of its shard before it is undone."""
     settings = ["notify-keyspace-events", "KA", "busy-reply-threshold", 10]
-    assert clients[0].call("CONFIG", "SET", *settings) == "OK"
     clients[0].pipeline(["SETRANGE", "large", 65 << 20, "x"], ["RPUSH", "{q}", "job"], ["SET", "{q}:last", "none"])
+    assert clients[0].call("CONFIG", "SET", *settings) == "OK"
     with ExitStack() as stack:
         subscriber, blocked, watcher, cache = (stack.enter_context(Client(cluster.nodes[1].port)) for _ in range(4))
         subscriber.call("PSUBSCRIBE", "*")

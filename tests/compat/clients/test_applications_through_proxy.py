@@ -164,8 +164,10 @@ class Deployment:
         self.workers = {name: start_worker(stack, monkeypatch, name, self.of_workers) for name in ("celery", "rq")}
         for node in self.cluster.nodes:
             configure(node, "write-timeout", PATIENT_WRITE_TIMEOUT_MS)
-        self.victim = self.cluster.add(lease_ms=harness.SHORT_LEASE_MS)
+        self.victim = self.cluster.add()
         self.cluster.settled()
+        # A node that joins takes the cluster's value, which is as long as the default timeout of redis-py.
+        configure(self.victim, "failover-timeout", harness.SHORT_LEASE_MS)
 
     def ended_workers(self):
         return [name for name, process in self.workers.items() if process.poll() is not None]

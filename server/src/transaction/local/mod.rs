@@ -24,8 +24,8 @@ use carousel_protocol::command_table::{CommandId, CommandSpec};
 use carousel_protocol::resp::{Argv, ReplyWriter};
 use carousel_protocol::{ShardId, SlotId, key_slot};
 use carousel_runtime::current;
+use carousel_shard::SuspendedUndo;
 use carousel_shard::command::{Caller, OwnedCommand, Scope};
-use carousel_shard::transaction::SuspendedUndo;
 use carousel_shard::{Consistency, Refusal, Request, Shard};
 use carousel_wal::transactions::TransactionId;
 

@@ -124,6 +124,7 @@ pub use self::events::EventQueue;
 pub use self::memory::{MemoryBoard, MemoryRules};
 pub use self::refusal::Refusal;
 pub use self::request::{CommitWait, CommitWaitState, LogReservation, Request};
+pub use self::routing::undo::SuspendedUndo;
 pub use self::rules::RequestRules;
 pub use self::slots::Slots;
 pub use self::transaction::{Borrower, CommitBoard, Loan, LockRequest};

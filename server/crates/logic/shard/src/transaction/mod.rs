@@ -24,7 +24,6 @@ pub use self::locks::LockRequest;
 pub use self::locks::Locks;
 pub use self::other_logs::CommitBoard;
 pub(crate) use self::other_logs::OtherLogs;
-pub use crate::routing::undo::SuspendedUndo;
 
 #[cfg(test)]
 mod tests {

@@ -175,7 +175,7 @@ impl Router {
             let shards = map.member(node).map_or(1, |member| member.spec.shards);
             let target = Target { node: Some(node), shard: ShardId(handle.id.0 % shards) };
             let chunk = part.chunk.clone();
-            let call = match part.note_attempt(handle.recent_ns(), map.version()) {
+            let call = match part.note_attempt(clock::now_ns(), map.version()) {
                 Some(first_sent) => Call::RepeatedMessages(thread, chunk, first_sent),
                 None => Call::Messages(thread, chunk),
             };

@@ -69,10 +69,11 @@ impl NodeView {
         }
     }
 
-    /// As [`Self::receive`], for a chunk whose messages may have arrived before. It is dropped if that was before this process began.
+    /// As [`Self::receive`], for a chunk whose messages may have arrived before. It is refused if that may have been before this process
+    /// began, so its sender reports a loss.
     pub fn receive_again(&self, source: Source, chunk: Chunk, first_sent: MapVersion) -> Option<Vec<usize>> {
         let would_remember = self.pubsub.duplicates.lock().would_remember(first_sent);
-        if would_remember { self.receive(source, chunk) } else { Some(Vec::new()) }
+        if would_remember { self.receive(source, chunk) } else { None }
     }
 
     /// Delivers an entry of another node's batch. Returns the subscriptions that it has matched, if it is a request.

@@ -32,6 +32,8 @@ pub struct Notice {
 }
 
 pub(crate) fn take_notice(view: &NodeView, Notice { node, missed, age_ns }: Notice) {
+    // The sender's clock may be a tenth faster. Its loss must not seem older than a subscription that it concerns.
+    let age_ns = age_ns - age_ns / 10;
     // A loss from before the start of this process concerns none of its subscribers.
     let loss = Loss { missed, at_ns: clock::now_ns().saturating_sub(age_ns), is_passed_on: true };
     if node != view.map().me {

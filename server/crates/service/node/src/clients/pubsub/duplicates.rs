@@ -1,7 +1,7 @@
 //! Recognizes the messages of a transaction that arrive a second time, because their client's node has sent them again.
 //!
-//! A restart forgets what the node has delivered. So it drops all repeated messages that were first sent before it began. None of its
-//! subscribers was there at that time.
+//! A restart forgets what the node has delivered. So it refuses all repeated messages that were first sent before it registered. They
+//! count as [lost](super::losses) for the subscribers that it had at that time.
 
 use std::collections::BTreeMap;
 

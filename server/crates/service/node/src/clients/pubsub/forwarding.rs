@@ -2,12 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use carousel_protocol::{NodeId, ShardId};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::{Added, Assembly, Chunk, MapVersion, Message, Missed, Outbox, Part, PubSub, Sending};
+use super::{Added, Assembly, Chunk, Loss, MapVersion, Message, Missed, Outbox, Part, PubSub, Sending};
 
 /// Names an outbox of another node: that of a thread, or the one that its threads share.
 pub type Source = (NodeId, Option<ShardId>);
@@ -65,7 +66,10 @@ impl PubSub {
         if is_taken {
             return outbox.note_answer();
         }
-        self.note_dropped(node, Missed::Messages, part.messages);
+        self.dropped.fetch_add(part.messages as u64, Ordering::Relaxed);
+        // Its messages were published before its first attempt, so later subscribers have missed nothing.
+        let loss = Loss::now(Missed::Messages);
+        self.add_loss(node, Loss { at_ns: part.first_ns.unwrap_or(loss.at_ns), ..loss });
         if outbox.is_warning_due() {
             tracing::warn!("published messages are dropped until they can be forwarded again");
         }

@@ -91,7 +91,7 @@ pub struct Part {
     /// The same for messages.
     pub(super) messages: usize,
     /// When it was first sent, and when again.
-    first_ns: Option<u64>,
+    pub(super) first_ns: Option<u64>,
     again_ns: Option<u64>,
     /// Set once its node may have got its messages.
     first_sent: Option<MapVersion>,

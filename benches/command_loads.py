@@ -6,6 +6,7 @@ An operation leaves `a` and `b` as it found them, so some have several commands,
 
 from collections.abc import Iterator
 from dataclasses import dataclass
+from random import Random
 
 Command = list[str]
 
@@ -40,6 +41,9 @@ class Load:
             for index in range(first, first + size):
                 yield from commands_of(self.add, index, size, key)
         yield from commands_of(self.finish, 0, size)
+
+    def draw(self, operation: str, size: int, dice: Random) -> list[Command]:
+        return commands_of(operation, dice.randrange(size), size)
 
     def each_operation(self) -> list[str]:
         return [line.strip() for line in self.operations.strip().splitlines()]

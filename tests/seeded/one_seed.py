@@ -19,7 +19,7 @@ from messages import Messages
 from scene import Scene
 from scheduler import CONTROLS, SEED, elapsed_s
 from staleness import Listings, Revocations, Subscribers, Tours
-from trials import Caches, FreshReads, NodeCommands, Quorums, Renames, Scans, Scripts, Turns, Watches
+from trials import Caches, FreshReads, NodeCommands, Quorums, Renames, Scans, Scripts, SharedReads, Turns, Watches
 
 # Each seed has one of these, which find any lost write, and two of the others.
 LEDGERS: dict[str, Callable[[Scene], Workload]] = {"registers": Registers, "bank": Bank, "pipelines": Pipelines}
@@ -46,6 +46,7 @@ CHEAP: dict[str, Callable[[Scene], Workload]] = {
     "watches": Watches,
     "turns": Turns,
     "reads": FreshReads,
+    "shared-reads": SharedReads,
     "reconnects": Reconnects,
 }
 # `--only` takes this name too. Otherwise every second cluster has the setting.

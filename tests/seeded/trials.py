@@ -94,6 +94,25 @@ class FreshReads(Trials):
         return self.succeeded(*replies)
 
 
+class SharedReads(Trials):
+    """A read sees the earlier writes of its pipeline and no later one, also where most reads are local."""
+
+    READS_PER_WRITE = 10
+    client_count = 1
+    pause_s = 0.05
+
+    async def trial(self) -> bool:
+        key = self.scene.new_key("shared")
+        reads: list[Command] = [["GET", key]] * self.READS_PER_WRITE
+        with self.scene.any_endpoint().connection() as connection:
+            replies = await connection.pipeline([*reads, *reads, ["SET", key, 1], *reads, ["SET", key, 2], reads[0]])
+        if not self.succeeded(*replies):
+            return False
+        expected = [None] * 2 * len(reads) + ["OK"] + ["1"] * len(reads) + ["OK", "2"]
+        assert replies == expected, f"a read of {key} is out of its pipeline's order: {replies}"
+        return True
+
+
 class Scans(Trials):
     """SCAN and KEYS return every key that exists all the time."""
 

@@ -118,6 +118,7 @@ impl Plant {
                 | Bug::HandOverKeepsReadLease
                 | Bug::ReadLeaseOutlastsPrimary
                 | Bug::ReadPastPending
+                | Bug::ReadOvertakesOwnWrite
                 | Bug::EarlyReplyPastHolder,
             ) => unreachable!("its workload has its own scenarios"),
             Self::Core(

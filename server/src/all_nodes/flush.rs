@@ -99,7 +99,7 @@ impl Router {
             };
             let ended = attempt.await;
             if let Some(id) = asking.cut {
-                self.release_shards(&routes, id);
+                self.release_shards(&self.routes(), id);
             }
             let stop = match ended {
                 Ok(found) => return Ok(merge_replies(command.spec.merge, version, replies_of(found))),
@@ -147,7 +147,7 @@ impl Router {
         let mut open = BTreeSet::from_iter(routes.slots_by_target().keys().copied());
         let mut drained_version = None;
         loop {
-            let round = self.step_on_all(routes, (id, FlushStep::Drain), &mut open).await?;
+            let round = self.step_on_all(routes, id, FlushStep::Drain, &mut open).await?;
             if open.is_empty() && round.failure.is_none() {
                 let version = *drained_version.get_or_insert(round.map_version);
                 if self.handle.node.map().state.version >= version {
@@ -164,7 +164,7 @@ impl Router {
     async fn close(&self, routes: &Routes, id: u64, retries: &mut Retries<'_>) -> Result<(), Stop> {
         let mut open = BTreeSet::from_iter(routes.slots_by_target().keys().copied());
         loop {
-            let round = self.step_on_all(routes, (id, FlushStep::Close), &mut open).await?;
+            let round = self.step_on_all(routes, id, FlushStep::Close, &mut open).await?;
             if let Some(error) = round.failure {
                 return Err(Stop::for_now(error));
             }
@@ -181,7 +181,8 @@ impl Router {
     async fn step_on_all(
         &self,
         routes: &Routes,
-        (id, step): (u64, FlushStep),
+        id: u64,
+        step: FlushStep,
         open: &mut BTreeSet<Target>,
     ) -> Result<Round, Stop> {
         let ask = async |target: Target, slots: &SlotMask| {

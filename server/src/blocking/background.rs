@@ -10,32 +10,49 @@ use std::future::poll_fn;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Poll, Waker};
+use std::time::Duration;
 
 use carousel_commands::{WatchReply, block_timeout_ms, must_wait, watch_arguments};
 use carousel_node::clients::Client;
+use carousel_node::clients::watch_memory::{NO_ROOM_FOR_WATCH, WatchCharge, WatchPart};
 use carousel_protocol::SlotId;
 use carousel_protocol::command_table::CommandId;
 use carousel_protocol::resp::{ReplyWriter, Version};
+use carousel_runtime::current;
 use carousel_shard::command::OwnedCommand;
 use futures::future::{AbortHandle, Abortable};
 
 use super::wait::deadline_ns;
 use crate::execute::error_reply;
 use crate::relay::{QuorumCheck, Router};
+use crate::worker::ShardHandle;
 
 /// The most waits of one connection.
 const WAITS_MAX: usize = 65_536;
 const EVENT_BYTES_KEPT: usize = 2048;
-/// About what a wait takes beside its arguments: its task, its place at the primary, and its reply.
-const WAIT_BYTES: usize = 4096;
-/// The connection, the task, the call and the primary each have the arguments.
-const ARGUMENT_COPIES: usize = 4;
+/// About what a wait takes beside its arguments, at its client's node and again at its primary.
+const WAIT_BYTES: usize = 4608;
+/// Each of the two has the arguments about so many times.
+const ARGUMENT_COPIES: usize = 3;
+/// A quiet watch whose renewal has found its primary full tries again after this time.
+const FULL_PAUSE: Duration = Duration::from_millis(500);
 /// No wait begins while its link has more to send. A cancelled wait no longer counts for its client, but its call may still be there.
 const UNSENT_BYTES_MAX: usize = 32 << 20;
 /// A poll takes no further reply once it has so many bytes.
 const POLL_BYTES: usize = 1 << 20;
 /// A quiet watch fetches a newer cursor after this long, or up to twice as long. After a failover it goes on from that cursor.
 const RENEWAL_MS: u64 = 15_000;
+
+/// What a wait counts for at each of its two ends.
+pub(super) fn memory_of(command: &OwnedCommand) -> usize {
+    WAIT_BYTES + ARGUMENT_COPIES * command.len_bytes()
+}
+
+/// Whether a further watch of so many bytes fits into `maxmemory-clients`. A lock's wait always does.
+pub(super) fn has_room(handle: &ShardHandle, command: &OwnedCommand, bytes: usize) -> bool {
+    command.spec.id != CommandId::CoWatch
+        || handle.node.clients.watches.excess_bytes(bytes, handle.settings().clients_bytes_max) == 0
+}
 
 /// A `CO.WATCH` or `CO.LOCK`, with what its execution needs of its connection.
 pub(crate) struct Call {
@@ -54,6 +71,8 @@ pub(crate) enum Full {
     Arguments,
     #[error("TRYAGAIN the link to the key's primary is congested")]
     Link,
+    #[error("{NO_ROOM_FOR_WATCH}")]
+    Memory,
 }
 
 /// How a wait has ended.
@@ -69,23 +88,20 @@ struct Ended {
     outcome: Outcome,
 }
 
-enum Stage {
-    Running(AbortHandle),
-    /// With its key in [`Table::ended`].
-    Ended(u64),
-}
-
 struct Wait {
     call: Rc<Call>,
-    stage: Stage,
+    /// Its place among the connection's waits, and its key in [`Table::ended`].
+    order: u64,
+    task: AbortHandle,
+    _charge: WatchCharge,
 }
 
 #[derive(Default)]
 struct Table {
     waits: BTreeMap<u64, Wait>,
-    /// In the order in which they have ended.
+    /// In the order in which they have begun. A busy watch begins again after each reply, so a quiet one comes before it.
     ended: BTreeMap<u64, Ended>,
-    ended_count: u64,
+    begun_count: u64,
     argument_bytes: usize,
     /// The connection, while it polls.
     poller: Option<Waker>,
@@ -93,24 +109,18 @@ struct Table {
 
 impl Table {
     fn remove(&mut self, id: u64) -> Option<Rc<Call>> {
-        let Wait { call, stage } = self.waits.remove(&id)?;
-        match stage {
-            Stage::Running(task) => task.abort(),
-            Stage::Ended(order) => drop(self.ended.remove(&order)),
-        }
+        let Wait { call, order, task, .. } = self.waits.remove(&id)?;
+        task.abort();
+        self.ended.remove(&order);
         self.argument_bytes -= call.command.len_bytes();
         Some(call)
     }
 
     /// Gives a wait its outcome, in place of any that it has.
     fn end(&mut self, id: u64, outcome: Outcome) {
-        let Some(wait) = self.waits.get_mut(&id) else { return };
-        self.ended_count += 1;
-        match std::mem::replace(&mut wait.stage, Stage::Ended(self.ended_count)) {
-            Stage::Running(task) => task.abort(),
-            Stage::Ended(order) => drop(self.ended.remove(&order)),
-        }
-        self.ended.insert(self.ended_count, Ended { id, outcome });
+        let Some(wait) = self.waits.get(&id) else { return };
+        wait.task.abort();
+        self.ended.insert(wait.order, Ended { id, outcome });
         if let Some(poller) = self.poller.take() {
             poller.wake();
         }
@@ -143,7 +153,10 @@ impl BackgroundWaits {
         {
             let mut table = self.table.borrow_mut();
             table.argument_bytes += call.command.len_bytes();
-            table.waits.insert(id, Wait { call: call.clone(), stage: Stage::Running(task) });
+            table.begun_count += 1;
+            let charge = handle.node.clients.watches.charge(WatchPart::AtClient, memory_of(&call.command));
+            let wait = Wait { call: call.clone(), order: table.begun_count, task, _charge: charge };
+            table.waits.insert(id, wait);
         }
         self.publish_memory();
         let router = self.router.clone();
@@ -168,6 +181,10 @@ impl BackgroundWaits {
         }
         if self.router.unsent_bytes_for(call.slot(&self.router)) > UNSENT_BYTES_MAX {
             return Err(Full::Link);
+        }
+        // If this node is the primary, it has both ends.
+        if replaced.is_none() && !has_room(&self.router.handle, &call.command, 2 * memory_of(&call.command)) {
+            return Err(Full::Memory);
         }
         Ok(())
     }
@@ -201,7 +218,7 @@ impl BackgroundWaits {
         .await;
     }
 
-    /// Removes the waits that have ended first, and returns the reply to `CO.POLL`.
+    /// Removes the oldest waits that have ended, and returns the reply to `CO.POLL`.
     pub(crate) async fn take_replies(&self, version: Version) -> Vec<u8> {
         let mut rows = Vec::new();
         let mut count = 0;
@@ -247,9 +264,7 @@ impl BackgroundWaits {
 impl Drop for BackgroundWaits {
     fn drop(&mut self) {
         for wait in self.table.take().waits.into_values() {
-            if let Stage::Running(task) = wait.stage {
-                task.abort();
-            }
+            wait.task.abort();
         }
         self.publish_memory();
     }
@@ -316,6 +331,13 @@ impl Call {
             let watch = self.watch_from(cursor, Some(EVENT_BYTES_KEPT));
             let block_ms = left_ms(router, until_ns).map_or(renewal_ms, |ms| ms.min(renewal_ms));
             let reply = router.coordination_reply(watch, self.version, Some(block_ms)).await;
+            if cursor.is_some()
+                && reply == error_reply(NO_ROOM_FOR_WATCH)
+                && left_ms(router, until_ns) != Some(0)
+            {
+                current::sleep(FULL_PAUSE).await;
+                continue;
+            }
             let is_quiet = must_wait(self.command.spec, &reply, self.version);
             match WatchReply::parse(&reply) {
                 Some(WatchReply { cursor, lacks_events: true }) => return Outcome::LongEvents(cursor),

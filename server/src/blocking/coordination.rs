@@ -4,6 +4,7 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
+use carousel_node::clients::watch_memory::{NO_ROOM_FOR_WATCH, WatchPart};
 use carousel_protocol::command_table::Flags;
 use carousel_protocol::resp::Version;
 use carousel_relay::outcome_unknown;
@@ -14,6 +15,7 @@ use carousel_shard::distributed::{Answer, Delivery};
 use carousel_shard::receipts::Stamp;
 use futures::future::{Either, select};
 
+use super::background::{has_room, memory_of};
 use super::offers::claim_of;
 use super::wait::{Began, deadline_ns, sleep_until, timeout_reply, try_begin};
 use crate::execute::attempt::Terms;
@@ -84,6 +86,14 @@ pub(crate) async fn execute_blocking(
 ) -> Delivery {
     let now = handle.now();
     let slot = command.database.slot_of(command.argv().get(1));
+    let bytes = memory_of(&command);
+    if timeout_ms != Some(0) && !has_room(handle, &command, bytes) {
+        return one_reply(error_reply(NO_ROOM_FOR_WATCH));
+    }
+    let _charge = command
+        .spec
+        .is_coordination()
+        .then(|| handle.node.clients.watches.charge(WatchPart::AtPrimary, bytes));
     // These commands may be repeated, so nothing is lost if their node has gone.
     let claim = match command.spec.is_coordination() {
         true => Claim::new(|| true),

@@ -7,11 +7,12 @@ use carousel_commands::Now;
 use carousel_protocol::SlotId;
 use carousel_protocol::command_table::CommandSpec;
 use carousel_protocol::resp::Argv;
-use carousel_relay::{Description, Options};
+use carousel_relay::{Backlog, Description, Options, Patience};
 use carousel_shard::Refusal;
 use carousel_shard::command::{Caller, OwnedCommand};
 
 use super::input::Input;
+use super::outbox::Outbox;
 use super::request::{Begun, Flow};
 use super::serve::Connection;
 use crate::execute::command::may_visit;
@@ -25,10 +26,15 @@ use crate::plan::OneShard;
 pub(crate) struct CopyReads {
     /// When the first read after the last relayed request was free to run.
     resumed_ns: Cell<Option<u64>>,
-    /// All open requests are reads that a read lease could have served.
-    is_behind_reads: Cell<bool>,
-    /// Reads that have followed those to the primary, and have not counted towards the demand for a lease.
-    following_reads: Cell<u64>,
+    patience: Cell<Patience>,
+}
+
+/// What has become of a read that a read lease could serve.
+enum Attempt {
+    Answered,
+    /// It is tried again once the connection's open requests have ended.
+    Waits,
+    Relayed,
 }
 
 impl CopyReads {
@@ -36,7 +42,20 @@ impl CopyReads {
     #[inline]
     pub(crate) fn interrupt(&self) {
         self.resumed_ns.set(None);
-        self.is_behind_reads.set(false);
+    }
+
+    /// Records that a write is relayed.
+    #[inline]
+    pub(crate) fn note_write(&self) {
+        self.with_patience(Patience::note_write);
+    }
+
+    #[inline]
+    fn with_patience<T>(&self, change: impl FnOnce(&mut Patience) -> T) -> T {
+        let mut patience = self.patience.get();
+        let result = change(&mut patience);
+        self.patience.set(patience);
+        result
     }
 
     /// Records that all requests at primaries have ended.
@@ -82,17 +101,21 @@ impl Connection {
         spec: &'static CommandSpec,
         argv: Argv<'_>,
     ) -> Begun {
-        if self.read_under_lease(now, slot, spec, argv) {
-            return Begun::Replied;
+        match self.read_under_lease(now, slot, spec, argv) {
+            Attempt::Waits => Begun::Behind(Outbox::is_relay_idle),
+            Attempt::Answered => {
+                self.copy_reads.with_patience(Patience::note_read);
+                Begun::Replied
+            }
+            Attempt::Relayed => {
+                self.copy_reads.with_patience(Patience::note_read);
+                self.relay_in_batch(Description::on_slot(slot, spec), spec, argv, None);
+                Begun::PassedOn
+            }
         }
-        // Relaying clears it.
-        let is_behind_reads = self.copy_reads.is_behind_reads.get();
-        self.relay_in_batch(Description::on_slot(slot, spec), spec, argv, None);
-        self.copy_reads.is_behind_reads.set(is_behind_reads);
-        Begun::PassedOn
     }
 
-    /// Executes a read on this node's copy, if that has a read lease and nothing holds the read up. Returns whether it has.
+    /// Executes a read on this node's copy, if that has a read lease and nothing holds the read up.
     #[inline]
     fn read_under_lease(
         &mut self,
@@ -100,35 +123,42 @@ impl Connection {
         slot: SlotId,
         spec: &'static CommandSpec,
         argv: Argv<'_>,
-    ) -> bool {
+    ) -> Attempt {
         let request = Caller { database: self.database, ..self.caller() }.request(spec, slot, argv);
         let handle = &self.handle;
-        let CopyReads { is_behind_reads, following_reads, .. } = &self.copy_reads;
-        // A read must not overtake an open request of its connection.
-        let shard = if self.outbox.is_relay_idle() {
-            is_behind_reads.set(true);
-            handle.try_enter(handle.owner(slot))
-        } else {
-            following_reads.update(|reads| reads + u64::from(is_behind_reads.get()));
-            None
-        };
+        let is_free =
+            self.outbox.relay.borrow_mut().as_mut().is_none_or(|relay| relay.sender.may_overtake(slot));
+        let shard =
+            (is_free || self.would_wait(now, slot)).then(|| handle.try_enter(handle.owner(slot))).flatten();
         let Some(mut shard) = shard.filter(|shard| shard.is_own() || may_visit(shard, request.command()))
         else {
             handle.metrics.untried_reads.add(1);
-            return false;
+            return Attempt::Relayed;
         };
-        if following_reads.get() > 0 {
-            shard.core.count_following_reads(now, slot, following_reads.take());
+        if !is_free {
+            if shard.core.stats().holds_read_lease(now, slot) {
+                return Attempt::Waits;
+            }
+            shard.core.count_strong_read(now, request, false);
+            return Attempt::Relayed;
         }
         let out = &mut self.batch.out;
         let start = out.len();
         // If the batch is beyond the output limit, the relay repeats the read, and applies the limit to its reply alone.
-        let is_answered =
-            shard.core.read_locally(now, request, out) && out.len() <= handle.settings().output_bytes_max;
-        if !is_answered {
-            out.truncate(start);
+        if shard.core.read_locally(now, request, out) && out.len() <= handle.settings().output_bytes_max {
+            return Attempt::Answered;
         }
-        is_answered
+        out.truncate(start);
+        Attempt::Relayed
+    }
+
+    /// Whether a read behind an open request on its slot waits, given a lease. Outside the home of a database, the next read is
+    /// likely to be free again.
+    fn would_wait(&self, now: Now, slot: SlotId) -> bool {
+        let backlog =
+            Backlog { bytes: self.input_bytes, since_ns: self.input_since_ns.unwrap_or(now.mono_ns) };
+        self.database.lasting_home() == Some(slot)
+            && self.copy_reads.with_patience(|patience| patience.waits(now.mono_ns, backlog))
     }
 
     /// Whether a read that the copy has refused goes to the primary. Only the replica port shows errors of a copy.

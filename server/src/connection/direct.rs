@@ -88,7 +88,7 @@ impl Connection {
         let Some(wait) = self.attempt_directly(now, own.shard, request, terms) else {
             return Some(self.relay_instead(direct, Reach::Slot(own.slot)));
         };
-        self.hold_until_commit(direct, &[(own.shard, wait)], start);
+        self.hold_until_commit(direct, Some(request), &[(own.shard, wait)], start);
         Some(Begun::Replied)
     }
 
@@ -111,7 +111,7 @@ impl Connection {
             return None;
         }
         let direct = self.open_direct(now, own, request, traits, None);
-        self.hold_until_commit(direct, &[(own.shard, wait)], start);
+        self.hold_until_commit(direct, Some(request), &[(own.shard, wait)], start);
         Some(Begun::Replied)
     }
 
@@ -130,9 +130,15 @@ impl Connection {
 
     /// Makes the reply in `batch.out[start..]` wait for its commits. [`Batch::settle`](super::batch::Batch::settle) goes on from here.
     #[inline]
-    fn hold_until_commit(&mut self, direct: DirectRequest, waits: &[(ShardId, CommitWait)], start: usize) {
+    fn hold_until_commit(
+        &mut self,
+        direct: DirectRequest,
+        request: Option<Request<'_>>,
+        waits: &[(ShardId, CommitWait)],
+        start: usize,
+    ) {
         self.batch.add_direct(direct.id, waits, start);
-        self.with_relay(|relay| relay.sender.on_direct_reply(direct, &self.batch.out[start..]));
+        self.with_relay(|relay| relay.sender.on_direct_reply(direct, request, &self.batch.out[start..]));
     }
 
     /// Executes a command if nothing holds it up, and appends its reply. Returns what the reply waits for, or `None` if the command
@@ -232,7 +238,7 @@ impl Connection {
                 self.batch.out.extend_from_slice(&reply);
                 // The relay forgets a request at the end of its last wait, so there must be one.
                 let no_wait = [(self.handle.id, CommitWait::None)];
-                self.hold_until_commit(direct, if waits.is_empty() { &no_wait } else { &waits }, start);
+                self.hold_until_commit(direct, None, if waits.is_empty() { &no_wait } else { &waits }, start);
                 Begun::Replied
             }
             Outcome::Refused(reach) => self.relay_instead(direct, reach),

@@ -23,7 +23,7 @@ use super::window::{Ahead, Window};
 use super::work::{Task, Work};
 use crate::all_nodes::scope::Scoped;
 use crate::execute::attempt::{Terms, attempt};
-use crate::execute::{Executed, caller, each_shard, error_reply, malformed, script, takes_steps};
+use crate::execute::{Executed, caller, each_shard, error_reply, malformed, node_scan, script, takes_steps};
 use crate::plan::OneShard;
 use crate::plan::{
     CROSS_SLOT, Plan, Rejection, Relayed, Target, may_write, plan, route_forwarded, uses_database,
@@ -231,7 +231,10 @@ impl Connection {
                 Err(redirection)
             }
             Plan::AnySlot(_) => later(Task::Apart(Plan::Relayed(Relayed::Batch))),
-            Plan::EachShard(target) => later(Task::EachShard(target)),
+            Plan::EachShard(target) => match self.scan_at_once(now, spec, target, argv) {
+                Some(begun) => Ok(begun),
+                None => later(Task::EachShard(target)),
+            },
             Plan::Migrate => later(Task::Migrate),
             Plan::Report => later(Task::Apart(Plan::Report)),
             Plan::Debug => later(Task::Debug),
@@ -349,6 +352,20 @@ impl Connection {
         result.map(|()| self.replied(waits, may_write(spec), start))
     }
 
+    /// Spares a `SCAN` the way to the threads of its shards.
+    fn scan_at_once(
+        &mut self,
+        now: Now,
+        spec: &'static CommandSpec,
+        target: Target,
+        argv: Argv<'_>,
+    ) -> Option<Begun> {
+        let Target::One(OneShard { shard, .. }) = target else { return None };
+        let command = self.owned(spec, argv);
+        let (reply, waits) = node_scan::try_at_once(&self.handle, now, command, self.session.version, shard)?;
+        Some(self.replied_to_read(&reply, waits))
+    }
+
     /// Spares a read of all shards the locks of all slots.
     fn read_all_at_once(&mut self, now: Now, spec: &'static CommandSpec, argv: Argv<'_>) -> Option<Begun> {
         let is_spread = self.view.shard_count > 1 && self.session.only_shard.is_none();
@@ -358,9 +375,13 @@ impl Connection {
         }
         let command = self.owned(spec, argv);
         let (reply, waits) = each_shard::try_at_once(&self.handle, now, &command, self.session.version)?;
+        Some(self.replied_to_read(&reply, waits))
+    }
+
+    fn replied_to_read(&mut self, reply: &[u8], waits: Waits) -> Begun {
         let start = self.batch.out.len();
-        self.batch.out.extend(reply);
-        Some(self.replied(waits, false, start))
+        self.batch.out.extend_from_slice(reply);
+        self.replied(waits, false, start)
     }
 
     fn run_on_all(&mut self, now: Now, spec: &'static CommandSpec, argv: Argv<'_>) -> Flow {

@@ -224,6 +224,8 @@ pub(crate) struct Connection {
     pub(super) lacks_map: bool,
     /// When the processing of the last read began, monotonic.
     pub(crate) input_since_ns: Option<u64>,
+    /// The length of the input after the last read. `input` itself is taken out during a batch.
+    pub(super) input_bytes: usize,
     /// The same time on the outbox's [`LatencyClock`](super::latency::LatencyClock).
     arrived_ns: u64,
     /// The last batch has published to other nodes.
@@ -266,6 +268,7 @@ impl Connection {
             blocker: None,
             lacks_map: false,
             input_since_ns: None,
+            input_bytes: 0,
             arrived_ns: 0,
             is_publisher: false,
             copy_reads: CopyReads::default(),
@@ -324,6 +327,7 @@ impl Connection {
     fn take_input(&mut self, buffer: Vec<u8>, bytes: usize) {
         self.input = buffer;
         self.input_since_ns = None;
+        self.input_bytes = self.input.len();
         self.adjust_read_size(bytes);
         self.handle.metrics.reads.add(1);
         self.handle.metrics.net_in_bytes.add(bytes as u64);

@@ -3,18 +3,17 @@
 use std::pin::pin;
 use std::rc::Rc;
 
-use carousel_commands::{Now, draw, parse_scan_cursor, scan_cursor_shard};
+use carousel_commands::{Now, draw};
 use carousel_node::limits;
 use carousel_protocol::ShardId;
 use carousel_protocol::command_table::{CommandId, CommandSpec, Merge};
-use carousel_protocol::resp::number::parse_i64;
-use carousel_protocol::resp::{Reply, Version, parse_reply};
+use carousel_protocol::resp::Version;
 use carousel_runtime::current;
 use carousel_shard::command::{Caller, OwnedCommand};
 use carousel_shard::{Refusal, Shard};
 use futures::future::{join_all, select};
 
-use super::{Failure, reply_of};
+use super::{Failure, node_scan};
 use crate::plan::OneShard;
 use crate::plan::Target;
 use crate::transaction::footprint::Footprint;
@@ -68,50 +67,14 @@ pub(crate) async fn execute(
     target: Target,
 ) -> Result<Vec<u8>, Failure> {
     if let Target::One(OneShard { shard, .. }) = target {
-        return scan(handle, caller, command, shard).await;
+        return node_scan::execute(handle, caller, command, shard).await;
     }
     let parts = join_all(handle.shards().map(|shard| read(handle, shard, caller, command))).await;
     Ok(merge(command.spec, caller.version, parts.into_iter().collect::<Result<_, _>>()?))
 }
 
-/// `SCAN`: goes on to the next shard while the `COUNT` is not reached.
-async fn scan(
-    handle: &Rc<ShardHandle>,
-    caller: Caller,
-    command: &OwnedCommand,
-    mut shard: ShardId,
-) -> Result<Vec<u8>, Failure> {
-    let args: Vec<_> = command.argv().iter().collect();
-    let count = args[2..].chunks_exact(2).rfind(|option| option[0].eq_ignore_ascii_case(b"COUNT"));
-    let count = count.and_then(|option| parse_i64(option[1])).unwrap_or(10) as usize;
-    let mut cursor = args[1].to_vec();
-    let mut keys = Vec::new();
-    loop {
-        let request =
-            OwnedCommand::new(command.spec, command.database, &[&[args[0], &cursor], &args[2..]].concat());
-        let reply = read(handle, shard, caller, &request).await?.reply;
-        let Ok(Some((Reply::Array(parts), _))) = parse_reply(&reply) else { return Ok(reply) };
-        let Ok([Reply::Bulk(next), Reply::Array(found)]) = <[Reply; 2]>::try_from(parts) else {
-            return Ok(reply);
-        };
-        let next_shard = scan_cursor_shard(parse_scan_cursor(&next).unwrap_or(0), handle.shard_count);
-        keys.extend(
-            found.into_iter().filter_map(|key| if let Reply::Bulk(key) = key { Some(key) } else { None }),
-        );
-        cursor = next;
-        if next_shard <= std::mem::replace(&mut shard, next_shard) || keys.len() >= count {
-            return Ok(reply_of(caller.version, |out| {
-                out.array(2);
-                out.bulk(&cursor);
-                out.array(keys.len());
-                keys.iter().for_each(|key| out.bulk(key));
-            }));
-        }
-    }
-}
-
 /// One shard's reply, once it may be sent. It may take long, so the shard's own thread executes it.
-async fn read(
+pub(super) async fn read(
     handle: &Rc<ShardHandle>,
     shard: ShardId,
     caller: Caller,
@@ -153,7 +116,7 @@ pub(crate) async fn publish_metrics(handle: &Rc<ShardHandle>) {
 
 /// One shard's reply to a command on all keys.
 pub(crate) struct Part {
-    reply: Vec<u8>,
+    pub(super) reply: Vec<u8>,
     /// If any shard's reply will do: the shard's number of keys in the database, and a random number.
     weight: (usize, u64),
 }

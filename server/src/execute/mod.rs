@@ -20,6 +20,7 @@ pub(crate) mod each_shard;
 pub(crate) mod malformed;
 pub(crate) mod migrate;
 pub(crate) mod migrate_target;
+pub(crate) mod node_scan;
 pub(crate) mod observe;
 pub(crate) mod script;
 pub(crate) mod session;

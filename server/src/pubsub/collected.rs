@@ -22,7 +22,7 @@ const COLLECTED_BYTES_MAX: usize = 32 << 20;
 pub(crate) struct Collected {
     commands: Vec<OwnedCommand>,
     bytes: usize,
-    /// Those of a relayed request join the queue of its slot.
+    /// Whether the messages of a relayed request must join the queue of its slot.
     needs_queue: bool,
     has_sent_some: bool,
 }

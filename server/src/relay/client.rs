@@ -191,6 +191,9 @@ impl Connection {
     ) -> RequestId {
         traits.write_quorum = self.session.write_quorum.filter(|_| traits.writes);
         self.copy_reads.interrupt();
+        if traits.writes {
+            self.copy_reads.note_write();
+        }
         let slot = if let Reach::Slot(slot) = reach { slot } else { self.view.own_slot };
         let author = self.author().filter(|_| traits.writes);
         if author.is_some() || traits.carries_messages {

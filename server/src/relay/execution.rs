@@ -174,7 +174,7 @@ impl Execution {
                 if handle.settings().has_hard_output_limit || self.attempt_next(handle, true).is_err() {
                     return Halt::MayWait;
                 }
-                self.receiver.end(slot, Status::Answered, &mut self.results);
+                self.receiver.end(self.requests.get(index), Status::Answered, &mut self.results);
             }
             self.next += 1;
         }
@@ -284,7 +284,6 @@ impl Execution {
     async fn answer_next(&mut self, handle: &Rc<ShardHandle>) {
         let index = self.next;
         let shard = self.shard;
-        let slot = self.requests.get(self.next).slot;
         let start = self.results.out.len();
         // The output limit applies to the whole buffer, but is meant for one reply.
         let earlier = handle.settings().has_hard_output_limit.then(|| std::mem::take(&mut self.results.out));
@@ -313,7 +312,7 @@ impl Execution {
                 Status::Answered
             }
         };
-        self.receiver.end(slot, status, &mut self.results);
+        self.receiver.end(self.requests.get(index), status, &mut self.results);
         if self.message_bytes > MESSAGE_BYTES_MAX {
             self.receiver.defer_rest();
         }

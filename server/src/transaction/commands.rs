@@ -96,7 +96,7 @@ impl Connection {
             Ok(watched) => watched,
             Err(text) => return self.fail(text),
         };
-        self.session.client.set_watch(&dirty);
+        self.session.client.set_watch(&dirty, self.multi.watched_bytes());
         if self.handle.is_node_loading() && !self.session.relays() {
             // The loaded shards will replace these, and the node may turn out not to serve the keys. So EXEC must fail.
             dirty.set();

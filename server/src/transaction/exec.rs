@@ -1,6 +1,6 @@
 //! `EXEC`: executes queued commands as one transaction.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::rc::Rc;
 use std::task::Poll;
 
@@ -16,7 +16,7 @@ use carousel_relay::Options;
 use carousel_shard::Refusal;
 use carousel_shard::command::{Caller, OwnedCommand, Scope};
 use carousel_shard::distributed::REPLY_TOO_LONG;
-use carousel_shard::receipts::Stamp;
+use carousel_shard::receipts::{LongRead, Replies, Stamp};
 use futures::FutureExt as _;
 
 use super::footprint::Footprint;
@@ -310,8 +310,14 @@ pub(crate) async fn execute_relayed(
     if is_exec {
         ReplyWriter::new(out, caller.version).array(commands.len());
     }
-    let end = |context: &mut Context, command, (out, at): (&mut Vec<u8>, usize), spent_ns| {
+    let mut reads = BTreeMap::new();
+    let mut position = 0;
+    let end = |context: &mut Context, command: OwnedCommand, (out, at): (&mut Vec<u8>, usize), spent_ns| {
         if is_exec {
+            if let Some(read) = LongRead::of(command.borrowed(), caller.version, out.len() - at) {
+                reads.insert(position, read);
+            }
+            position += 1;
             end_step(context, command, (out, at), spent_ns);
         }
         if out.len() > handle.settings().output_bytes_max {
@@ -341,8 +347,9 @@ pub(crate) async fn execute_relayed(
         Box::pin(context.transaction().extend_to_destinations()).await;
     }
     context.transaction().act(shard, |core| {
-        if core.effects.pushed() != effects_before {
-            core.record_stamp(slot, stamp, &out[start..], is_exec);
+        if let effect_count @ 1.. = core.effects.pushed() - effects_before {
+            let replies = Replies { reply: &out[start..], is_exec, reads, effect_count: Some(effect_count) };
+            core.record_stamp(slot, stamp, replies);
         }
     });
     let id = options.client.publication.map(|(origin, number)| PublicationId { origin, slot, number });

@@ -19,7 +19,7 @@ use crate::plan::{Limits, may_write};
 use crate::worker::ShardHandle;
 
 /// Approximate overhead of a watched key. The connection and the shard each pay it.
-const WATCHED_KEY_BYTES: usize = 64;
+const WATCHED_KEY_BYTES: usize = 96;
 
 /// A connection's transaction, from the first WATCH to EXEC.
 #[derive(Default)]
@@ -203,6 +203,11 @@ impl Multi {
     /// The keys that are watched.
     pub(crate) fn watches(&self) -> &HashSet<KeyPlace> {
         &self.watches
+    }
+
+    /// The memory of the watched keys, here and on their shards.
+    pub(super) fn watched_bytes(&self) -> usize {
+        self.watched_bytes
     }
 
     /// The watched keys and their flag.

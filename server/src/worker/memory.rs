@@ -1,9 +1,11 @@
 //! A shard's work on memory: admitting writes, expiring, evicting, freeing, compressing and defragmenting.
 
+use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
 
 use carousel_commands::{Evicted, EvictionRules};
+use carousel_node::clients::watch_memory::{WatchCharge, WatchPart};
 use carousel_node::defrag::{Defragmenter, URGENT_PERCENT};
 use carousel_node::limits;
 use carousel_node::metrics::event;
@@ -34,6 +36,7 @@ pub(super) struct MemoryWork {
     pub(super) must_evict: LocalNotify,
     must_compress: LocalNotify,
     must_defrag: LocalNotify,
+    watched_keys: Cell<Option<WatchCharge>>,
 }
 
 /// A shard's memory, as threads see it that cannot enter the shard.
@@ -142,6 +145,15 @@ impl ShardHandle {
     fn free_some(&self) -> bool {
         let pieces = limits::FREED_PIECES_PER_STEP;
         store::sweep(pieces) | self.node.tracking.table(self.id).sweep(pieces)
+    }
+
+    /// Counts the keys that relaying clients watch on this shard, and keeps them within `maxmemory-clients`.
+    pub(super) fn count_watched_keys(&self, core: &mut Shard) {
+        let watches = &self.node.clients.watches;
+        let bytes_max = self.settings().clients_bytes_max.unwrap_or(usize::MAX);
+        let excess_bytes = watches.bytes_of(WatchPart::AtPrimary).saturating_sub(bytes_max);
+        let bytes = core.upkeep().trim_watches(excess_bytes);
+        self.memory.watched_keys.set(Some(watches.charge(WatchPart::AtPrimary, bytes)));
     }
 
     /// Frees some garbage, and wakes the tasks that have work.

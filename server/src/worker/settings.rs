@@ -26,6 +26,8 @@ pub(crate) struct CachedSettings {
     pub(crate) input_bytes_max: usize,
     /// Most bytes of a client's unsent replies.
     pub(crate) output_bytes_max: usize,
+    /// `maxmemory-clients`.
+    pub(crate) clients_bytes_max: Option<usize>,
     /// `client-output-buffer-limit` has a hard limit for normal clients.
     pub(crate) has_hard_output_limit: bool,
     pub(super) has_soft_output_limit: bool,
@@ -50,6 +52,7 @@ impl CachedSettings {
                 0 => limits::REPLY_BYTES_MAX,
                 bytes => bytes as usize,
             },
+            clients_bytes_max: settings.clients_bytes_max(),
             has_hard_output_limit: output_limit.hard_bytes > 0,
             has_soft_output_limit: output_limit.has_soft(),
             has_password: settings.has_password(),

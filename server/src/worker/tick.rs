@@ -70,6 +70,7 @@ impl ShardGuard<'_> {
         for recovery in self.core.upkeep().tick_transactions(now) {
             handle.tell_router(ToRouter::Recovery(recovery));
         }
+        handle.count_watched_keys(&mut self.core);
         self.drop_slow_replica(now, 0);
         if self.links.to_replicas().any(|(_, link)| link.backlog().longest_sending >= LONG_WRITE_BYTES) {
             handle.node.liveness.note_long_send();

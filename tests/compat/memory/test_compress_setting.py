@@ -3,6 +3,8 @@
 import json
 import random
 import shutil
+import threading
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -91,6 +93,57 @@ def test_a_node_that_loses_its_room_after_the_setting_was_turned_off_still_start
     node.stop()
     assert memory(node.start()) < MAXMEMORY
     verify(node, numbers)
+
+
+def peak_bytes_of_start(node):
+    """Samples the anonymous memory, because the kernel's own peak includes the mapped log."""
+    has_started = threading.Event()
+
+    def samples_kib():
+        while not has_started.wait(0.002):
+            if (child := node.child) and child.poll() is None:
+                yield int(Path(f"/proc/{child.pid}/status").read_text().split("RssAnon:")[1].split()[0])
+
+    with ThreadPoolExecutor() as pool:
+        peak_kib = pool.submit(max, samples_kib())
+        try:
+            node.start()
+        finally:
+            has_started.set()
+    return peak_kib.result() << 10
+
+
+def test_a_start_does_not_expand_the_data_that_was_deleted_before_the_setting_was_turned_off(tmp_path):
+    node = harness.carousel(tmp_path, settings=["--maxmemory", MAXMEMORY, "--auto-aof-rewrite-percentage", 0]).start()
+    assert ask(node.port, "CONFIG", "SET", "compress-values", "yes") == "OK"
+    with Client(node.port) as client:
+        assert all(client.call("SET", number, f"page {number} " * 10_000) == "OK" for number in range(1200))
+        assert client.call("DEL", *range(1, 1200)) == 1199
+    eventually("there is room", lambda: ask(node.port, "CONFIG", "SET", "compress-values", "no") == "OK")
+    node.stop()
+    assert peak_bytes_of_start(node) < 3 * MAXMEMORY
+    assert not is_on(node)
+    assert ask(node.port, "GET", 0) == "page 0 " * 10_000
+
+
+def test_a_full_cache_of_many_templates_keeps_its_keys_through_a_restart(tmp_path):
+    settings = ["--maxmemory", "20mb", "--maxmemory-policy", "allkeys-lru", "--compress-values", "yes"]
+    node = harness.carousel(tmp_path, shards=1, settings=settings).start()
+    dice = random.Random(1)
+    words = [dice.randbytes(dice.randint(2, 4)).hex() for _ in range(500)]
+    templates = [" ".join(dice.choices(words, k=200))[:1000] for _ in range(300)]
+    written = 0
+    with Client(node.port) as client:
+        while written <= 2.5 * client.call("DBSIZE"):
+            pages = [dice.choice(templates) + dice.randbytes(50).hex() for _ in range(500)]
+            assert client.call("MSET", *(word for pair in enumerate(pages, written) for word in pair)) == "OK"
+            written += len(pages)
+        assert client.call("SAVE") == "OK"
+        before = client.call("DBSIZE")
+    node.stop()
+    node.start()
+    eventually("the node is within its limit", lambda: ask(node.port, "SET", "one more", 1) == "OK")
+    assert ask(node.port, "DBSIZE") >= 0.98 * before
 
 
 @pytest.mark.parametrize("mode", [[], ["--standalone"]], ids=["sharded", "standalone"])

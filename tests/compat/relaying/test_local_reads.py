@@ -1,5 +1,6 @@
 """`local-reads yes`: replicas answer strong reads under read leases."""
 
+import itertools
 import json
 import signal
 from contextlib import ExitStack
@@ -148,7 +149,7 @@ def test_a_lone_node_without_a_log_sends_invalidations(tmp_path, stop_servers):
         assert listener.reply() == ["invalidate", ["key"]]
 
 
-def test_pipelined_reads_earn_a_lease_unless_they_follow_a_write(tmp_path, stop_servers):
+def test_pipelined_reads_earn_a_lease_unless_they_are_mixed_with_many_writes(tmp_path, stop_servers):
     primary, replica, other = by_role(standalone(tmp_path))
     reads = [["GET", "key"]] * 50
     with Client(primary.port) as writer, Client(replica.port) as reader, Client(other.port) as mixer:
@@ -156,11 +157,49 @@ def test_pipelined_reads_earn_a_lease_unless_they_follow_a_write(tmp_path, stop_
         def reads_locally():
             assert writer.call("SET", "other", 1) == "OK"
             reader.pipeline(*reads)
-            mixer.pipeline(["SET", "other", 2], *reads)
+            mixer.pipeline(*[["SET", "other", 2], *reads[:5]] * 3)
             return number(replica, "total_local_reads") > 100
 
         harness.eventually("the pipelines are answered under a lease", reads_locally)
     assert number(other, "read_leases_held") == 0
+
+
+def has_mostly_local_reads(node, load):
+    before = [number(node, field) for field in ("total_local_reads", "total_reads_via_primary")]
+    load()
+    local, relayed = number(node, "total_local_reads") - before[0], number(node, "total_reads_via_primary") - before[1]
+    return local > 4 * relayed
+
+
+def test_a_shared_connection_reads_locally_behind_its_writes_and_keeps_its_order(tmp_path, stop_servers):
+    _, replica, _ = by_role(standalone(tmp_path))
+    counts = itertools.count()
+    with Client(replica.port) as shared:
+
+        def load():
+            requests, expected = [], []
+            for count in itertools.islice(counts, 3):
+                requests += [["SET", "own", count], *[["GET", "page"]] * 19, ["GET", "own"]]
+                expected += ["OK", *[None] * 19, str(count)]
+            assert shared.pipeline(*requests) == expected
+
+        harness.eventually("most reads are local", lambda: has_mostly_local_reads(replica, load))
+        for _ in range(20):
+            load()
+
+
+def test_pipelined_reads_of_a_sharded_database_are_local(tmp_path, stop_servers):
+    node = harness.Cluster(tmp_path, shards=3, proxy=True, settings=ON).create(3).nodes[0]
+    counts = itertools.count()
+    with Client(node.proxy_port) as client:
+
+        def load():
+            count = next(counts)
+            own = [["SET", f"own:{count}", count], ["GET", f"own:{count}"]]
+            replies = client.pipeline(*own, *(["GET", f"page:{page}"] for page in range(200)))
+            assert replies == ["OK", str(count), *[None] * 200]
+
+        harness.eventually("most reads are local", lambda: has_mostly_local_reads(node, load))
 
 
 def test_a_hung_holder_delays_a_write_but_does_not_fail_it_and_never_answers_from_the_past(tmp_path, stop_servers):

@@ -7,6 +7,7 @@
 
 use std::collections::BTreeSet;
 
+use carousel_shard::receipts::Replies;
 use futures::channel::mpsc::UnboundedSender;
 
 use super::Transaction;
@@ -44,7 +45,8 @@ impl Transaction {
                     self.caller.version = waiter.version;
                     let reply = self.reply_to(&command);
                     if let Some(mut stamp) = stamp {
-                        self.act(shard, |core| core.record_stamp(place.0, &mut stamp, &reply, false));
+                        let replies = Replies { reply: &reply, ..Replies::default() };
+                        self.act(shard, |core| core.record_stamp(place.0, &mut stamp, replies));
                     }
                     served.extend(client.map(|client| (client, waiter.connection, reply)));
                     ready.extend(self.ready.iter().cloned());

@@ -3,12 +3,14 @@
 //! A handler never sees a connection, a clock or the log. [`execute`] runs the commands whose place is a shard;
 //! facts about a command (arity, keys, flags, place) are rows of `carousel_protocol::command_table`.
 
+mod bit_operation;
 pub mod data;
 mod effect;
 pub mod error;
 mod event_classes;
 mod events;
 pub mod glob;
+mod kernels;
 pub mod keyspace;
 pub mod limits;
 mod now;
@@ -44,7 +46,7 @@ pub use data::home::{home_of, slots_of_keys, stays_at_home};
 pub use data::hyperloglog::exercise_hyperloglog;
 pub use data::migrate::Migration;
 pub use data::scan::{
-    RuledCursor, has_foreign_cursor, parse_cluster_cursor, parse_scan_cursor, scan_cursor_home,
+    RuledCursor, ScanPage, has_foreign_cursor, parse_cluster_cursor, parse_scan_cursor, scan_cursor_home,
     scan_cursor_shard, scan_cursor_slot, scan_slots, slot_cursor,
 };
 pub use data::sort::{looked_up_keys, looks_up_keys};
@@ -56,8 +58,8 @@ pub use effect::{
     without_deleted_keys,
 };
 pub use effect::{
-    NewEntry, Row, Rows, RowsBuf, Scored, StreamChange, describe_changes, has_ranges, partial_copy_name,
-    relocation_mark, reserved_copy_name,
+    BitOperation, Derivation, NewEntry, Row, Rows, RowsBuf, Scored, StreamChange, describe_changes,
+    has_shorthand, is_for_any_copy, partial_copy_name, relocation_mark, reserved_copy_name,
 };
 pub use error::{CommandError, OUT_OF_MEMORY};
 pub use event_classes::EventClasses;

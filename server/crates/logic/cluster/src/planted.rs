@@ -130,6 +130,8 @@ pub enum Bug {
     ReadLeaseOutlastsPrimary,
     /// The holder of a read lease answers although a record that it has not applied changes the key.
     ReadPastPending,
+    /// The holder of a read lease answers a read although an earlier write of its connection is open.
+    ReadOvertakesOwnWrite,
     /// A reply at a connection's lower W leaves before the holders of read leases have the write.
     EarlyReplyPastHolder,
     /// A message leaves before the holders of read leases have the writes that precede it.

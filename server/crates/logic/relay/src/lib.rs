@@ -12,6 +12,7 @@
 
 mod fence;
 mod order;
+mod patience;
 mod receiver;
 pub mod report;
 mod routes;
@@ -21,6 +22,7 @@ mod wire;
 
 pub use fence::Fence;
 pub use order::{Description, Reach, Traits};
+pub use patience::{Backlog, Patience};
 pub use receiver::{Receiver, Results};
 pub use routes::{NO_ANSWER, Routes, Target, not_served};
 pub use sender::{

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use carousel_cluster::planted::{Bug, is_planted};
 use carousel_commands::DirtyFlag;
 use carousel_protocol::SlotId;
-use carousel_shard::CommitWait;
-use carousel_shard::receipts::{REPLY_BYTES_MAX, Receipt, Stamp, Ticket};
+use carousel_shard::receipts::{LongRead, REPLY_BYTES_MAX, Receipt, Stamp, Ticket};
+use carousel_shard::{CommitWait, Request};
 use smallvec::SmallVec;
 
 use crate::wire::{Batch, RESULT_HEADER_BYTES, Status, put_result};
@@ -45,6 +45,7 @@ pub struct Receiver {
 
 struct LongReply {
     ticket: Ticket,
+    read: Option<LongRead>,
     start: usize,
     /// The results that end with it, once their batch has finished.
     results: Option<Arc<Vec<u8>>>,
@@ -171,8 +172,8 @@ impl Receiver {
     /// `out` has the results of the present batch.
     #[inline]
     fn copy_long_reply(&mut self, out: &[u8]) {
-        if let Some(LongReply { ticket, start, results }) = self.long_reply.take() {
-            self.stamp.receipt.add(ticket, &results.as_ref().map_or(out, |results| results)[start..]);
+        if let Some(LongReply { ticket, read, start, results }) = self.long_reply.take() {
+            self.stamp.receipt.add(ticket, &results.as_ref().map_or(out, |results| results)[start..], read);
         }
     }
 
@@ -207,7 +208,7 @@ impl Receiver {
 
     /// Ends the request, whose reply or refusal has been appended.
     #[inline]
-    pub fn end(&mut self, slot: SlotId, status: Status, results: &mut Results) {
+    pub fn end(&mut self, request: Request<'_>, status: Status, results: &mut Results) {
         let (header, bytes) = results.out[results.last..].split_at_mut(RESULT_HEADER_BYTES);
         header[0] = status as u8;
         header[1..].copy_from_slice(&(bytes.len() as u32).to_le_bytes());
@@ -216,14 +217,15 @@ impl Receiver {
             self.stamp.receipt = Receipt::default();
             let later = if status == Status::Refused { status } else { Status::Deferred };
             if !is_planted(Bug::OvertakenRefusal) {
-                self.stopped.insert(slot, (later, bytes.to_vec()));
+                self.stopped.insert(request.slot, (later, bytes.to_vec()));
             }
         } else if let Some(ticket) = self.stamp.ticket.filter(|_| !self.stamp.is_recorded) {
+            let read = LongRead::of(request.command(), request.version, bytes.len());
             if (LONG_REPLY_BYTES..=REPLY_BYTES_MAX).contains(&bytes.len()) {
-                self.long_reply =
-                    Some(LongReply { ticket, start: results.last + RESULT_HEADER_BYTES, results: None });
+                let start = results.last + RESULT_HEADER_BYTES;
+                self.long_reply = Some(LongReply { ticket, read, start, results: None });
             } else {
-                self.stamp.receipt.add(ticket, bytes);
+                self.stamp.receipt.add(ticket, bytes, read);
             }
         }
     }
@@ -257,7 +259,9 @@ impl Receiver {
 #[cfg(test)]
 mod tests {
     use carousel_protocol::Epoch;
+    use carousel_protocol::resp::Version;
     use carousel_shard::distributed::Blob;
+    use carousel_shard::testing::request;
 
     use super::*;
 
@@ -278,7 +282,11 @@ mod tests {
                 let mut results = Results::default();
                 assert!(receiver.begin(slot, 0, &mut results));
                 results.out.extend(vec![b'x'; length]);
-                receiver.end(slot, Status::Answered, &mut results);
+                receiver.end(
+                    request("GET key").request(slot, Version::Resp2),
+                    Status::Answered,
+                    &mut results,
+                );
                 receiver.finish_sharing(&mut results);
                 assert_eq!(results.into_bytes().len(), RESULT_HEADER_BYTES + length);
                 receiver.take_batch(&batch(number, if number == 2 { open_from } else { 0 }));

@@ -18,6 +18,7 @@ use crate::consistency::admit_write_quorum;
 use crate::context::context;
 use crate::databases::scan_home;
 use crate::message::FlushScope;
+use crate::receipts::{LongRead, NextRecord};
 use crate::refusal::TRY_AGAIN;
 use crate::replication::replica_read::replica_read_quorum;
 use crate::slot::Serve;
@@ -429,6 +430,8 @@ impl Shard {
         }
         let start = out.len();
         let ticket = self.receipts.take_wanted();
+        self.effects.allows_derivations =
+            matches!(request.spec.id, CommandId::Copy | CommandId::BitOp) && self.may_derive(request.slot);
         self.run_command(now, request, out, room);
         if !self.tables.coordination.timers.is_empty() {
             self.change_timers(now);
@@ -440,7 +443,10 @@ impl Shard {
         }
         if !self.effects.is_empty() {
             if let Some(ticket) = ticket {
-                self.receipts.finish_receipt(&mut self.effects, request.slot, ticket, &out[start..]);
+                let read = LongRead::of(request.command(), request.version, out.len() - start);
+                let takes_references = self.is_upgraded();
+                let record = NextRecord { effects: &mut self.effects, slot: request.slot, takes_references };
+                self.receipts.finish_receipt(record, ticket, &out[start..], read);
             }
             if self.memory.tracks_growth() && !seen.is_empty() {
                 let seq = self.slot(request.slot).last_seq.next();

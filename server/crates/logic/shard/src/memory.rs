@@ -133,6 +133,7 @@ impl Memory {
         let before = std::mem::replace(&mut self.rules, rules);
         self.note_plan(config);
         tables.set_reads_may_warm(!self.is_filling_up());
+        tables.set_node_bytes(self.node_bytes());
         let assumed = self.assumed_coldness(turn);
         if (before.eviction, before.tracking) != (rules.eviction, rules.tracking)
             || assumed == Coldness::Nothing

@@ -93,7 +93,12 @@ fn integer(reply: &Reply) -> Option<i64> {
 
 /// The encoded elements of an array that a shard has written. `None` for any other reply, such as nil.
 pub fn elements(reply: &[u8]) -> Option<impl Iterator<Item = &[u8]>> {
-    let (b'*', Some(_), mut rest) = first_line(reply)? else { return None };
+    items_of_aggregate(reply).filter(|_| reply.starts_with(b"*"))
+}
+
+/// As [`elements`], also of a set, or the keys and values of a map.
+pub(crate) fn items_of_aggregate(reply: &[u8]) -> Option<impl Iterator<Item = &[u8]>> {
+    let (b'*' | b'~' | b'%', Some(_), mut rest) = first_line(reply)? else { return None };
     Some(std::iter::from_fn(move || {
         let mut after = rest;
         let mut open = 1;

@@ -97,7 +97,7 @@ impl Shard {
         Listed { found, missed, refusal, waits: self.end_inline(now, (&served, false), room) }
     }
 
-    /// Those of `slots` that no flush with the stamp's ticket has flushed here.
+    /// Returns the slots among `slots` that no flush with the stamp's ticket has flushed here.
     pub(crate) fn unflushed(&self, slots: &[SlotId], stamp: &Stamp) -> Vec<SlotId> {
         let mut open = slots.to_vec();
         for (earlier, done) in stamp.ticket.iter().flat_map(|ticket| self.receipts.flushes_of(*ticket)) {

@@ -241,6 +241,11 @@ impl Walk {
                 return passed.push(database, &Effect::Delete { key });
             }
             Effect::Rename { database: into, to, .. } => _ = stale.remove(into, to),
+            // The other side may have anything under the names of its sources.
+            Effect::Derive { key, .. } => {
+                stale.insert(database, key);
+                return self.inside.retain(|inside| !inside.is_of(database, key));
+            }
             _ if effect.key().is_some_and(|key| stale.contains(database, key)) => return,
             _ => {}
         }
@@ -270,6 +275,9 @@ impl Walk {
         }
         if let Effect::Rename { key, database: into, to } = *effect {
             return self.follow_rename((database, key), (into, to), hasher, passed);
+        }
+        if let Effect::Derive { key, .. } = *effect {
+            return self.give_again(database, key, hasher, passed);
         }
         let Some(key) = effect.key() else {
             self.inside.retain(|inside| inside.database != database);
@@ -422,7 +430,8 @@ impl Inside {
             | Effect::Unscore { .. }
             | Effect::UnscoreRange { .. }
             | Effect::Splice { .. }
-            | Effect::Rename { .. } => {}
+            | Effect::Rename { .. }
+            | Effect::Derive { .. } => {}
         }
         let Some(given) = &mut self.given else { return false };
         let key = &self.key[..];

@@ -670,3 +670,38 @@ fn a_chunk_of_strings_ends_with_the_key_that_makes_it_full() {
     assert_eq!(seen, (0..20_000).collect::<Vec<_>>(), "every key once");
     assert!(shared > 0, "some long keys share a position");
 }
+
+#[test]
+fn a_rewind_gives_a_derived_key_as_it_is_now() {
+    let slot = carousel_protocol::key_slot(b"t");
+    let tables = || Tables::for_copies(carousel_store::KeyHasher::new(1));
+    let [mut primary, mut copy] = [tables(), tables()];
+    let set = |value| Effect::Set { key: b"source", value, expire_at_ms: None };
+    primary.apply(slot, Database::MAIN, &set(b"committed"));
+    copy.apply(slot, Database::MAIN, &set(b"surplus"));
+    let mut stale = crate::key_set::KeySet::default();
+    stale.insert(Database::MAIN, b"source");
+    let mut walk = Walk::of_keys(stale);
+
+    let sources = ItemsBuf::from_iter([&b"source"[..]]);
+    let derivation = carousel_commands::Derivation::Copy;
+    let derive = Effect::Derive {
+        key: b"to",
+        derivation,
+        database: Database::MAIN,
+        sources: sources.items(),
+        padding: 0,
+    };
+    primary.apply(slot, Database::MAIN, &derive);
+    let mut record = Vec::new();
+    derive.encode(&mut record);
+    let mut parts = vec![walk.follow(&record, primary.hasher())];
+    while !walk.is_done() {
+        parts.extend(walk.step(&primary, slot, Default::default()).parts);
+    }
+    for (database, effect) in parts.iter().flat_map(|part| EffectIter::new(part).flatten()) {
+        copy.apply(slot, database, &effect);
+    }
+    let copied = copy.peek(copy.key_at(slot, Database::MAIN, b"to"), b"to", 0).unwrap();
+    assert_eq!(copied.string().unwrap(), &b"committed"[..]);
+}

@@ -302,6 +302,7 @@ fn memory(text: &mut Text, facts: &Facts<'_>) {
     let totals = &facts.totals;
     text.line("mem_not_counted_for_evict", facts.node.memory_not_counted(totals.replication_bytes()));
     text.line("mem_clients_normal", facts.buffers().all);
+    text.line("mem_watches", facts.buffers().watches);
     text.line("mem_replication_backlog", totals.backlog_bytes);
     text.line("mem_total_replication_buffers", totals.replication_buffer_bytes());
     text.line("mem_clients_slaves", totals.link_bytes);

@@ -10,7 +10,7 @@ use carousel_protocol::resp::ReplyWriter;
 use carousel_protocol::{ShardId, SlotId};
 use carousel_relay::{Batch, CallId, Fence, Receiver, Requests, Results, Status, Target};
 use carousel_shard::command::OwnedCommand;
-use carousel_shard::receipts::{Inquiry, Settled, Stamp};
+use carousel_shard::receipts::{Inquiry, Replies, Settled, Stamp};
 use carousel_shard::testing::room;
 use carousel_shard::{CommitWait, CommitWaitState, Refusal, Request, Shard};
 
@@ -213,7 +213,7 @@ impl World {
                 Ok(waits) => waits.into_iter().for_each(|wait| results.wait_for(wait)),
                 Err(refusal) => results.out.extend(refusal.into_relayed_text().bytes()),
             }
-            receiver.end(request.slot, status, &mut results);
+            receiver.end(request, status, &mut results);
         }
         receiver.finish(&results);
         self.proxy_link(link).receivers.insert(client, receiver);
@@ -304,7 +304,11 @@ fn execute(
         let start = out.len();
         ReplyWriter::new(out, request.version).array(queued.len());
         queued.iter().for_each(|command| out.extend(command.reply(core, now, request.version, &room).0));
-        core.record_stamp(request.slot, stamp, &out[start..], true);
+        core.record_stamp(
+            request.slot,
+            stamp,
+            Replies { reply: &out[start..], is_exec: true, ..Replies::default() },
+        );
     };
     core.transact(now, (&[request.slot], false), true, room, run).map(|((), waits)| waits)
 }

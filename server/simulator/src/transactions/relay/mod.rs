@@ -1,12 +1,12 @@
 //! The workload of the proxy port: clients keep deep pipelines going through the production [`Sender`], receivers and fences.
 //!
 //! Each client appends the numbers of its writes to a log of its own in each slot. The final logs show whether a write was lost, repeated
-//! or reordered, and what each reply should have been.
+//! or reordered, and what each reply should have been. With leases, a client's node answers the reads that the sender allows.
 
 mod links;
 mod tests;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use carousel_cluster::planted::Bug;
@@ -15,12 +15,13 @@ use carousel_protocol::resp::{Reply, Version};
 use carousel_protocol::{Database, NodeId, ShardId, SlotId};
 use carousel_relay::{Action, CallId, Fate, Options, Reach, Requests, Routes, Sender, Time, Traits};
 use carousel_shard::command::Caller;
+use carousel_shard::read_lease::{LEASE_NS_MAX, LeaseRules};
 use carousel_shard::testing::request;
 
 use self::links::{Call, Links, Response};
 use super::{BankEvent, FAULTS_LAST, SETTLED_WITHIN, parse};
 use crate::coordination::Tally;
-use crate::events::{Event, Life};
+use crate::events::{At, Event, Life};
 use crate::plant::Plant;
 use crate::run::{Violation, catch_violation};
 use crate::scenario::{MS, US, tag_of};
@@ -66,6 +67,8 @@ struct Client {
     timer_ns: Option<u64>,
     requests: Vec<(SlotId, Kind)>,
     replies: Vec<(Fate, Reply)>,
+    /// The replies of local reads, by their numbers, until those of all earlier requests have come.
+    local_replies: BTreeMap<usize, Reply>,
     has_left: bool,
     is_done: bool,
 }
@@ -88,8 +91,15 @@ fn log_of(client: usize, slot: SlotId) -> String {
 
 /// Runs a seed. Returns the hash of its trace, and what happened.
 fn run(seed: u64, bug: Option<Bug>) -> Result<(u64, Tally), Violation> {
+    run_with(seed, bug, false)
+}
+
+fn run_with(seed: u64, bug: Option<Bug>, has_leases: bool) -> Result<(u64, Tally), Violation> {
     catch_violation(bug, || {
         let mut world = World::new(seed, Plant::Nothing, false);
+        if has_leases {
+            world.lease_rules = LeaseRules { is_on: true, duration_ns_max: LEASE_NS_MAX, reads_min: 0 };
+        }
         world.shape_for_bank();
         world.begin_bank_cluster();
         world.open_accounts(world.scenario.hot_slots.clone());
@@ -172,6 +182,7 @@ impl World {
             timer_ns: None,
             requests,
             replies,
+            local_replies: BTreeMap::new(),
             has_left,
             is_done,
         });
@@ -197,20 +208,43 @@ impl World {
         } else {
             self.rng.index(6).min(DEPTH_MAX + client.replies.len() - client.requests.len())
         };
+        let node = client.node;
         for _ in 0..count {
             use Kind::{Append, EmptyPop, Exec, Push, Read};
-            client.add(
-                index,
-                self.rng.pick(&self.scenario.hot_slots),
-                self.rng
-                    .pick(&[Append, Append, Append, Append, Read, Read, Read, Exec, Exec, EmptyPop, Push]),
-            );
+            let slot = self.rng.pick(&self.scenario.hot_slots);
+            let kind = self
+                .rng
+                .pick(&[Append, Append, Append, Append, Read, Read, Read, Exec, Exec, EmptyPop, Push]);
+            if kind != Read || !self.read_on_own_node(index, slot) {
+                self.bank.relay.clients[index].add(index, slot, kind);
+            }
         }
-        let node = client.node;
         let most = self.rng.pick(&[200 * US, 200 * US, 30 * MS]);
         let delay = self.rng.between(10 * US, most);
         self.after_relay(delay, node, RelayEvent::Act(index));
         self.advance_sender(index, time);
+    }
+
+    /// Answers a client's read under a lease. Returns false if it must be relayed.
+    fn read_on_own_node(&mut self, index: usize, slot: SlotId) -> bool {
+        let client = &mut self.bank.relay.clients[index];
+        let node = client.node;
+        let may_read = self.lease_rules.is_on && client.sender.may_overtake(slot);
+        let Some(seat) = self.seat_of(node, slot).filter(|_| may_read) else { return false };
+        let read = request(&format!("GET {}", log_of(index, slot)));
+        let now = self.clock(node);
+        let mut out = Vec::new();
+        let is_answered =
+            self.live_seat(node, seat).core.read_locally(now, read.request(slot, Version::Resp2), &mut out);
+        self.touch(At { node, life: self.bank.relay.clients[index].life, seat });
+        let client = &mut self.bank.relay.clients[index];
+        if is_answered {
+            self.bank.tally.add("local reads behind open requests", !client.sender.is_idle());
+            client.local_replies.insert(client.requests.len(), parse(&out));
+            client.requests.push((slot, Kind::Read));
+            client.take_local_replies();
+        }
+        is_answered
     }
 
     fn advance_sender(&mut self, index: usize, time: Time) {
@@ -245,6 +279,7 @@ impl World {
         while let Some(answered) = client.sender.first_answer() {
             client.replies.push((answered.fate, parse(answered.reply)));
             client.sender.pop_answer();
+            client.take_local_replies();
         }
         for action in actions {
             match action {
@@ -266,6 +301,12 @@ impl World {
 }
 
 impl Client {
+    fn take_local_replies(&mut self) {
+        while let Some(reply) = self.local_replies.remove(&self.replies.len()) {
+            self.replies.push((Fate::Replied, reply));
+        }
+    }
+
     fn add(&mut self, index: usize, slot: SlotId, kind: Kind) {
         let log = log_of(index, slot);
         let number = self.requests.len();

@@ -2,7 +2,7 @@
 
 use carousel_cluster::planted::Bug;
 
-use super::run;
+use super::{run, run_with};
 use crate::setting;
 use crate::workload::{assert_exercised, assert_found, run_all};
 
@@ -29,6 +29,19 @@ fn nothing_is_lost_repeated_or_reordered_within_a_slot() {
     if count >= SEEDS {
         assert_exercised(&total, count, EXERCISED, SEEDS);
     }
+}
+
+#[test]
+fn local_reads_keep_their_places_in_a_pipeline() {
+    let (failed, total) = run_all(1, SEEDS, |seed| Ok(run_with(seed, None, true)?.1));
+    assert!(failed.is_empty(), "{failed:#?}");
+    assert_exercised(&total, SEEDS, &[("local reads behind open requests", 50)], SEEDS);
+}
+
+#[test]
+fn a_local_read_that_overtakes_its_connections_write_is_found() {
+    let bug = Bug::ReadOvertakesOwnWrite;
+    assert_found(bug, &["is out of order"], SEEDS, |seed| run_with(seed, Some(bug), true).err());
 }
 
 #[test]

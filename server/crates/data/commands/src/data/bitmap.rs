@@ -3,17 +3,18 @@
 //! Bits are numbered as Redis numbers them: bit 0 is the highest of the first byte. A value has no bits set beyond its
 //! end.
 
-use std::borrow::Cow;
 use std::ops::Range;
 
 use carousel_protocol::command_table::{CommandId, CommandSpec};
 use carousel_protocol::resp::Argv;
 use carousel_protocol::resp::number::parse_i64;
-use carousel_store::KeyRef;
 
+use super::bitfield;
 use super::exec::{Exec, Outcome, integer, string_len_of};
-use super::{bitfield, kernels};
+use crate::effect::{BitOperation, Derivation, ItemsBuf};
 use crate::error::CommandError;
+use crate::keyspace::tables::derived::Derived;
+use crate::{bit_operation, kernels};
 
 /// Runs a bitmap command.
 pub(super) fn execute(spec: &'static CommandSpec, exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
@@ -51,6 +52,7 @@ fn setbit(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
         b"1" => true,
         _ => return Err(CommandError::Bit),
     };
+    exec.tables.prepare_change(at, key);
     let value = exec.find_bytes(at, key)?.unwrap_or_default();
     let len = value.len();
     let old = value.get(byte).copied();
@@ -201,133 +203,42 @@ fn find_one(bytes: &[u8], flip: u8) -> Option<usize> {
     kernels::find_other(bytes, flip).map(|at| at * 8 + (bytes[at] ^ flip).leading_zeros() as usize)
 }
 
-/// A source of `BITOP`: a key that holds a string, or a missing one.
-#[derive(Clone, Copy)]
-struct Source<'a>(Option<KeyRef<'a>>);
-
-impl<'a> Source<'a> {
-    fn len(self) -> usize {
-        self.0.and_then(|entry| entry.string_len()).unwrap_or(0)
-    }
-
-    /// The bytes that it has in this range. A compressed source is expanded for each, so that only one is expanded at a time.
-    fn block(self, range: Range<usize>) -> Cow<'a, [u8]> {
-        let end = range.end.min(self.len());
-        if range.start >= end {
-            return Cow::default();
-        }
-        match self.0.and_then(|entry| entry.string()).unwrap_or_default() {
-            Cow::Borrowed(all) => Cow::Borrowed(&all[range.start..end]),
-            Cow::Owned(all) => Cow::Owned(all[range.start..end].to_vec()),
-        }
-    }
-}
-
-/// An operation on the bits of several values.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Operation {
-    And,
-    Or,
-    Xor,
-    Not,
-    /// The bits of the first source that no other has.
-    Diff,
-    /// The bits of any other source that the first lacks.
-    Diff1,
-    /// The bits of the first source that another has too.
-    AndOr,
-    /// The bits that exactly one source has.
-    One,
-}
-
-impl Operation {
-    fn parse(name: &[u8]) -> Result<Self, CommandError> {
-        match () {
-            () if name.eq_ignore_ascii_case(b"AND") => Ok(Self::And),
-            () if name.eq_ignore_ascii_case(b"OR") => Ok(Self::Or),
-            () if name.eq_ignore_ascii_case(b"XOR") => Ok(Self::Xor),
-            () if name.eq_ignore_ascii_case(b"NOT") => Ok(Self::Not),
-            () if name.eq_ignore_ascii_case(b"DIFF") => Ok(Self::Diff),
-            () if name.eq_ignore_ascii_case(b"DIFF1") => Ok(Self::Diff1),
-            () if name.eq_ignore_ascii_case(b"ANDOR") => Ok(Self::AndOr),
-            () if name.eq_ignore_ascii_case(b"ONE") => Ok(Self::One),
-            () => Err(CommandError::Syntax),
-        }
-    }
-
-    /// Sources that are shorter than the longest count as filled up with zeros.
-    fn apply(self, first: Source<'_>, mut others: Vec<Source<'_>>) -> Vec<u8> {
-        /// A block of the result stays in the processor's cache while all sources are joined to it.
-        const BLOCK_BYTES: usize = 16 * 1024;
-        let len = others.iter().map(|source| source.len()).fold(first.len(), usize::max);
-        let mut result = Vec::with_capacity(len);
-        for start in (0..len).step_by(BLOCK_BYTES) {
-            let end = len.min(start + BLOCK_BYTES);
-            result.extend_from_slice(&first.block(start..end));
-            result.resize(end, 0);
-            self.join(&mut result[start..], others.iter().map(|other| other.block(start..end)));
-            // One source that has ended stands for all of them.
-            others.dedup_by(|a, b| a.len() <= end && b.len() <= end);
-        }
-        result
-    }
-
-    /// Joins the other sources, which are not longer, to the first.
-    fn join<'a>(self, first: &mut [u8], others: impl Iterator<Item = Cow<'a, [u8]>>) {
-        use kernels::combine;
-        match self {
-            Self::Not => kernels::invert(first),
-            Self::Or => others.for_each(|other| combine(first, &other, |a, b| a | b)),
-            Self::Xor => others.for_each(|other| combine(first, &other, |a, b| a ^ b)),
-            Self::Diff => others.for_each(|other| combine(first, &other, |a, b| a & !b)),
-            Self::And => {
-                for other in others {
-                    combine(first, &other, |a, b| a & b);
-                    first[other.len()..].fill(0);
-                }
-            }
-            Self::Diff1 | Self::AndOr => {
-                let mut any = vec![0; first.len()];
-                others.for_each(|other| combine(&mut any, &other, |a, b| a | b));
-                if matches!(self, Self::Diff1) {
-                    kernels::invert(first);
-                }
-                combine(first, &any, |a, b| a & b);
-            }
-            Self::One => {
-                let mut several = vec![0; first.len()];
-                others.for_each(|other| kernels::accumulate(first, &mut several, &other));
-                combine(first, &several, |a, b| a & !b);
-            }
-        }
-    }
-}
-
 /// `BITOP AND|OR|XOR|NOT|DIFF|DIFF1|ANDOR|ONE destination key [key ...]`: replies with the length of the result. An empty one is no value.
 fn bitop(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     const FIRST_SOURCE: usize = 3;
-    let operation = Operation::parse(argv.get(1))?;
+    let operation = BitOperation::parse(argv.get(1))?;
     match (operation, argv.len() - FIRST_SOURCE) {
-        (Operation::Not, 2..) => return Err(CommandError::BitOpNot),
-        (Operation::Diff, 1) => {
+        (BitOperation::Not, 2..) => return Err(CommandError::BitOpNot),
+        (BitOperation::Diff, 1) => {
             return Err(CommandError::Argument("BITOP DIFF must be called with at least two source keys."));
         }
-        (Operation::Diff1, 1) => {
+        (BitOperation::Diff1, 1) => {
             return Err(CommandError::Argument("BITOP DIFF1 must be called with at least two source keys."));
         }
-        (Operation::AndOr, 1) => {
+        (BitOperation::AndOr, 1) => {
             return Err(CommandError::Argument("BITOP ANDOR must be called with at least two source keys."));
         }
         _ => {}
     }
     let places: Vec<_> = (FIRST_SOURCE..argv.len()).map(|index| exec.key_of_any_slot(argv, index)).collect();
+    let mut len = 0;
     for (at, key) in &places {
-        string_len_of(exec.read(*at, key))?;
+        len = len.max(string_len_of(exec.read(*at, key))?.unwrap_or(0));
     }
-    let source = |(at, key)| Source(exec.tables.peek(at, key, exec.now.unix_ms));
-    let sources: Vec<_> = places.into_iter().map(source).collect();
-    let result = operation.apply(sources[0], sources[1..].to_vec());
     let (at, key) = exec.key_of_any_slot(argv, 2);
+    if exec.may_derive(at, places.iter().copied()) {
+        let names = ItemsBuf::from_iter(argv.skip(FIRST_SOURCE).iter());
+        let derivation = Derivation::Bits(operation);
+        let derived = Derived { derivation, database: exec.database, sources: names.items(), bytes: len };
+        if derived.is_worth_it() {
+            exec.room.reserve(derived.padding())?;
+            exec.tables.derive(at, key, &derived, exec.effects);
+            exec.reply.integer(len as i64);
+            return Ok(());
+        }
+    }
+    let sources = places.into_iter().map(|(at, key)| exec.tables.peek(at, key, exec.now.unix_ms));
+    let result = bit_operation::combine(operation, sources);
     if result.is_empty() {
         exec.tables.remove(at, key, exec.effects);
     } else {

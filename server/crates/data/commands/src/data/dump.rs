@@ -24,10 +24,12 @@ const PIECE_BYTES: usize = 64 * 1024;
 /// `DUMP key`
 pub(super) fn dump(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     let (at, key) = exec.first_key(argv);
-    let Some(entry) = exec.tables.read(at, key, exec.now.unix_ms, exec.effects) else {
+    if exec.read(at, key).is_none() {
         exec.reply.null();
         return Ok(());
-    };
+    }
+    let entry = exec.tables.peek(at, key, exec.now.unix_ms).expect("just found");
+    exec.check_expansion(entry)?;
     let out = &mut *exec.reply.out;
     let start = out.len();
     if !rdb::save(entry.open(&mut Scratch::new()).value(), out, PAYLOAD_BYTES_MAX) {

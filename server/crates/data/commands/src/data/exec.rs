@@ -16,7 +16,7 @@ use super::{
 };
 use crate::effect::{Effect, EffectSink};
 use crate::error::{CommandError, OUT_OF_MEMORY};
-use crate::keyspace::tables::{KeyAt, Tables};
+use crate::keyspace::tables::{KeyAt, Tables, is_due};
 use crate::{Now, limits};
 
 /// All that a command may touch.
@@ -94,6 +94,29 @@ impl Exec<'_> {
             || padding <= limit.max(limits::WORKING_BYTES_MIN)
                 && self.tables.used_bytes_of_keys().saturating_sub(limit) <= limits::working_bytes(limit);
         if fits { Ok(()) } else { Err(CommandError::NoRoom { text: OUT_OF_MEMORY }) }
+    }
+
+    /// Checks a command that makes all of a value plain, several times over.
+    pub(super) fn check_expansion(&self, key: KeyRef<'_>) -> Outcome {
+        /// A value is in the command's result, its record, and the buffers of the log and the links.
+        const COPIES: usize = 4;
+        const TOO_LARGE: &str = "OOM The command would expand too much of a compressed list. Read the list in ranges, or raise maxmemory";
+        let added_bytes = key.full_bytes().saturating_sub(key.memory_bytes());
+        let fits = added_bytes <= limits::working_bytes(self.tables.bytes_max()) / COPIES;
+        if fits { Ok(()) } else { Err(CommandError::NoRoom { text: TOO_LARGE }) }
+    }
+
+    /// Whether the record may say how a key is made of these sources. A replica would also read a source that is due.
+    pub(super) fn may_derive<'v>(
+        &self,
+        to: KeyAt,
+        mut sources: impl Iterator<Item = (KeyAt, &'v [u8])>,
+    ) -> bool {
+        let is_due = |at: KeyAt, key| {
+            let stored = self.tables.table(at.slot, at.database).get(at.hash, key);
+            stored.is_some_and(|entry| is_due(&entry, self.now.unix_ms))
+        };
+        self.effects.allows_derivations && sources.all(|(at, key)| at.slot == to.slot && !is_due(at, key))
     }
 
     /// Where a key is, in the selected database.

@@ -8,10 +8,11 @@ use carousel_store::{HashRef, ListRef, Scratch, SetRef, SortedSetRef, Value};
 use super::exec::{Exec, Outcome, integer};
 use super::expiry::{Base, Unit, any_time};
 use super::{dump, scan, sort, string};
-use crate::effect::EffectIter;
+use crate::effect::{Derivation, Effect, EffectIter, ItemsBuf};
 use crate::error::CommandError;
 use crate::keyspace::access::Tracking;
 use crate::keyspace::effects_of::effects_as;
+use crate::keyspace::tables::derived::Derived;
 use crate::subcommand::{OBJECT_HELP, help};
 
 /// Runs a command on keys of any type.
@@ -284,19 +285,28 @@ fn put_under(
     const PIECE_BYTES: usize = 64 * 1024;
     let at = exec.at(source);
     let to = exec.tables.key_at(exec.tables.modes.slot_of(database, destination), database, destination);
-    let mut copied = Vec::new();
-    let hasher = *exec.tables.hasher();
-    let entry = exec.find(at, source).ok_or(CommandError::NoSuchKey)?;
-    let mut scratch = Scratch::new();
-    let entry = entry.open(&mut scratch);
-    effects_as(entry, destination, &hasher, PIECE_BYTES, &mut |effect| effect.encode(&mut copied));
+    let bytes = exec.find(at, source).ok_or(CommandError::NoSuchKey)?.full_bytes();
     let is_taken = exec.find(to, destination).is_some();
     if is_taken && taken == Taken::Refuse {
         return Ok(false);
     }
-    exec.room.reserve(copied.len())?;
+    let entry = exec.tables.peek(at, source, exec.now.unix_ms).expect("just found");
+    exec.check_expansion(entry)?;
+    let names = ItemsBuf::from_iter([source]);
+    let derived =
+        Derived { derivation: Derivation::Copy, database: exec.database, sources: names.items(), bytes };
+    let is_derived = derived.is_worth_it() && exec.may_derive(to, [(at, source)].into_iter());
+    let mut copied = Vec::new();
+    if !is_derived {
+        let encode = &mut |effect: Effect<'_>| effect.encode(&mut copied);
+        effects_as(entry.open(&mut Scratch::new()), destination, exec.tables.hasher(), PIECE_BYTES, encode);
+    }
+    exec.room.reserve(if is_derived { destination.len() + derived.padding() } else { copied.len() })?;
     if is_taken {
         exec.tables.remove(to, destination, exec.effects);
+    }
+    if is_derived {
+        exec.tables.derive(to, destination, &derived, exec.effects);
     }
     for effect in EffectIter::new(&copied) {
         let (_, effect) = effect.expect("just encoded");

@@ -19,7 +19,6 @@ pub(crate) mod hash_expiry;
 pub(crate) mod home;
 pub(crate) mod hyperloglog;
 mod increx;
-mod kernels;
 mod key;
 mod lcs;
 mod list;

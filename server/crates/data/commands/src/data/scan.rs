@@ -18,6 +18,7 @@
 //! the collection again, which repeats items and skips none.
 
 use carousel_protocol::command_table::CommandId;
+use carousel_protocol::resp::number::parse_i64;
 use carousel_protocol::resp::{Argv, ReplyWriter};
 use carousel_protocol::{Database, ShardId, SlotId, key_slot};
 use carousel_store::{EntryRef, KeyHasher, KeyRef, ScanPosition, Table};
@@ -46,6 +47,9 @@ const RULED_MASK: u64 = (1 << 10) - 1;
 
 /// Keys that a call looks at unless COUNT says otherwise.
 const COUNT_DEFAULT: usize = 10;
+
+/// The first size of the buffer for a call's keys.
+const ELEMENT_BYTES_FIRST: usize = 2048;
 
 /// The cursor that `text` is, read as Redis reads it (`strtoul`); `None` where it is none.
 pub fn parse_scan_cursor(text: &[u8]) -> Option<u64> {
@@ -217,6 +221,34 @@ pub(super) fn reply_items(reply: &mut ReplyWriter<'_>, cursor: u64, len: usize) 
     reply.array(len);
 }
 
+/// A reply of `SCAN`, whose keys stay encoded.
+pub struct ScanPage<'a> {
+    /// Where the next call goes on.
+    pub cursor: &'a [u8],
+    /// The number of keys.
+    pub len: usize,
+    /// The keys, as bulk strings.
+    pub elements: &'a [u8],
+}
+
+impl<'a> ScanPage<'a> {
+    /// Reads a reply that a shard has written. `None` for an error.
+    pub fn parse(reply: &'a [u8]) -> Option<Self> {
+        let mut lines = reply.strip_prefix(b"*2\r\n")?.splitn(4, |byte| *byte == b'\n');
+        let cursor = lines.nth(1)?.trim_ascii_end();
+        let len = parse_i64(lines.next()?.strip_prefix(b"*")?.trim_ascii_end())?;
+        Some(Self { cursor, len: usize::try_from(len).ok()?, elements: lines.next()? })
+    }
+
+    /// Appends the reply.
+    pub fn write(&self, reply: &mut ReplyWriter<'_>) {
+        reply.array(2);
+        reply.bulk(self.cursor);
+        reply.array(self.len);
+        reply.out.extend_from_slice(self.elements);
+    }
+}
+
 /// `SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]`
 pub(super) fn scan(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     let cursor = parse_scan_cursor(argv.get(1)).ok_or(CommandError::Cursor)?;
@@ -231,7 +263,7 @@ pub(super) fn scan(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     };
     let is_past_shard = local_index >= slots.len() as u64;
 
-    let mut elements = Vec::new();
+    let mut elements = Vec::with_capacity(ELEMENT_BYTES_FIRST);
     let mut keys = ReplyWriter::new(&mut elements, exec.reply.version);
     let mut visited = 0;
     let mut returned = 0;

@@ -27,6 +27,7 @@
 //! 22 receipt       len bytes
 //! 23 edit          len key  kind  len edits (see `carousel_extensions`)
 //! 24 unscore range len key  score (f64 LE)  len first member  score  len last member
+//! 25 derive        len key  derivation (see `derivation`)  len number of the database  len items: sources  len padding
 //! ```
 //!
 //! What follows a 17 is about the database of that number; before the first one it is about database 0. Each payload
@@ -42,7 +43,7 @@ use carousel_protocol::Database;
 use carousel_protocol::varint::{VarintError, put_varint, take_varint};
 use carousel_store::check_packed;
 
-use super::{Effect, Items, Scored, StreamChange};
+use super::{Derivation, Effect, Items, Scored, StreamChange};
 
 const SET: u8 = 1;
 const SET_EXPIRING: u8 = 2;
@@ -68,6 +69,7 @@ const STREAM: u8 = 21;
 const RECEIPT: u8 = 22;
 const EDIT: u8 = 23;
 const UNSCORE_RANGE: u8 = 24;
+const DERIVE: u8 = 25;
 
 impl Effect<'_> {
     /// Appends the encoded effect.
@@ -152,6 +154,15 @@ impl Effect<'_> {
                 put_varint(out, database.get().into());
                 put_bytes(out, to);
             }
+            Self::Derive { key, derivation, database, sources, padding } => {
+                out.push(DERIVE);
+                put_bytes(out, key);
+                out.push(derivation.number());
+                put_varint(out, database.get().into());
+                put_bytes(out, sources.0);
+                put_varint(out, padding.into());
+                out.resize(out.len() + padding as usize, 0);
+            }
         }
     }
 }
@@ -170,9 +181,16 @@ pub(super) fn put_receipt(out: &mut Vec<u8>, receipt: &[u8]) {
     put_bytes(out, receipt);
 }
 
-/// Whether a payload removes members without naming them.
-pub fn has_ranges(payload: &[u8]) -> bool {
-    EffectIter::new(payload).flatten().any(|(_, effect)| matches!(effect, Effect::UnscoreRange { .. }))
+/// Whether a payload has an effect that means nothing without the slot's keys: a range of members, or a derived value.
+pub fn has_shorthand(payload: &[u8]) -> bool {
+    let is_shorthand = |(_, effect)| matches!(effect, Effect::UnscoreRange { .. } | Effect::Derive { .. });
+    EffectIter::new(payload).flatten().any(is_shorthand)
+}
+
+/// Whether a payload consists of effects that an incomplete copy of its slot can apply.
+pub fn is_for_any_copy(payload: &[u8]) -> bool {
+    EffectIter::new(payload)
+        .all(|effect| effect.is_ok_and(|(_, effect)| !matches!(effect, Effect::Derive { .. })))
 }
 
 /// Bytes that are not effects.
@@ -310,6 +328,14 @@ impl<'a> EffectIter<'a> {
                 let key = self.bytes()?;
                 let database = self.number_of_database()?;
                 Effect::Rename { key, database, to: self.bytes()? }
+            }
+            DERIVE => {
+                let key = self.bytes()?;
+                let derivation = Derivation::of_number(self.byte()?).ok_or(EffectError::Items)?;
+                let database = self.number_of_database()?;
+                let sources = self.items()?;
+                let padding = self.bytes()?.len() as u32;
+                Effect::Derive { key, derivation, database, sources, padding }
             }
             other => return Err(EffectError::UnknownKind(other)),
         })

@@ -133,7 +133,7 @@ impl Changes<'_> {
             }
             Effect::Unscore { members, .. } => self.add("zrem", members.iter()),
             // The feed has no such record.
-            Effect::UnscoreRange { .. } => {}
+            Effect::UnscoreRange { .. } | Effect::Derive { .. } => {}
             Effect::Splice { index, removed, elements, .. } => {
                 self.add_after("splice", &[index.to_string(), removed.to_string()], elements);
             }

@@ -43,6 +43,11 @@ impl DirtyFlag {
 pub struct WeakDirtyFlag(Weak<AtomicBool>);
 
 impl WeakDirtyFlag {
+    /// Whether any key is still watched.
+    pub fn is_alive(&self) -> bool {
+        self.0.strong_count() > 0
+    }
+
     /// Whether a key that is still watched has changed.
     #[inline]
     pub fn is_set(&self) -> bool {

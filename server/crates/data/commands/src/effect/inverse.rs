@@ -12,9 +12,9 @@ pub(crate) type Write<'a> = dyn FnMut(Effect<'_>) + 'a;
 /// What an effect does to a value.
 #[derive(PartialEq, Eq)]
 pub(crate) enum Reach {
-    /// It changes a part, or nothing.
+    /// The effect changes a part of the value, or nothing.
     Part,
-    /// It drops the value, so that no inverse is shorter than the value.
+    /// The effect drops the value, so no inverse is shorter than the value.
     Whole,
 }
 
@@ -115,7 +115,7 @@ pub(crate) fn invert(
             | Effect::Stream { .. },
             _,
         ) => {}
-        (Effect::Clear | Effect::Swap { .. } | Effect::Rename { .. }, _) => {
+        (Effect::Clear | Effect::Swap { .. } | Effect::Rename { .. } | Effect::Derive { .. }, _) => {
             unreachable!("it is not about one value")
         }
     }

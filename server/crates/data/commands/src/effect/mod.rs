@@ -2,10 +2,12 @@
 //!
 //! An effect is absolute: it names values and times, not differences to what was there, nothing random and no
 //! relative expiry. Applying the effects of a slot in order to an empty table gives the table again. (Applying one
-//! twice is applying it once, but for a list's, whose places are counted from its head as it is, an edit, and an exchange of databases.)
+//! twice is applying it once, but for a list's, whose places are counted from its head as it is, an edit, a derived value, and an
+//! exchange of databases.)
 
 mod changes;
 mod codec;
+mod derivation;
 mod describe;
 mod held;
 mod interest;
@@ -26,7 +28,8 @@ use carousel_protocol::Database;
 use carousel_store::{KeyHasher, NewValue, Table};
 
 pub(crate) use changes::{Aspect, Cause, Change};
-pub use codec::{EffectError, EffectIter, has_ranges};
+pub use codec::{EffectError, EffectIter, has_shorthand, is_for_any_copy};
+pub use derivation::{BitOperation, Derivation};
 pub use describe::{describe_changes, relocation_mark};
 pub use held::HeldNews;
 pub use interest::{DirtyFlag, Interest, KeyPlace, WeakDirtyFlag};
@@ -184,6 +187,20 @@ pub enum Effect<'a> {
         /// Its name there.
         to: &'a [u8],
     },
+    /// The key has a value now that is made of other keys of the slot. Only a complete copy of the slot can apply this, so it is only
+    /// in the records of a slot. See decision 95.
+    Derive {
+        /// The key.
+        key: &'a [u8],
+        /// How the value is made.
+        derivation: Derivation,
+        /// The database of the sources.
+        database: Database,
+        /// Their names. A missing one is an empty string.
+        sources: Items<'a>,
+        /// Bytes that mean nothing. They keep the length of a log in proportion to the work of its replay.
+        padding: u32,
+    },
 }
 
 impl<'a> Effect<'a> {
@@ -212,7 +229,8 @@ impl<'a> Effect<'a> {
             | Self::Unscore { key, .. }
             | Self::UnscoreRange { key, .. }
             | Self::Splice { key, .. }
-            | Self::Rename { key, .. } => Some(key),
+            | Self::Rename { key, .. }
+            | Self::Derive { key, .. } => Some(key),
             Self::Clear | Self::Swap { .. } => None,
         }
     }
@@ -220,8 +238,8 @@ impl<'a> Effect<'a> {
     /// Does it to the table of its slot and database; returns how many fields or members are new, or gone.
     ///
     /// # Panics
-    /// Where a patch would make a value of 4 GiB or more: [`EffectIter`] yields no such effect. For [`Self::Swap`] and
-    /// [`Self::Rename`], which are about two tables.
+    /// Where a patch would make a value of 4 GiB or more: [`EffectIter`] yields no such effect. For [`Self::Swap`],
+    /// [`Self::Rename`] and [`Self::Derive`], which are about two tables.
     pub fn apply(&self, table: &mut Table, hasher: &KeyHasher) -> usize {
         self.apply_at(table, hasher, self.key().map_or(0, |key| hasher.hash(key)), Database::MAIN)
     }
@@ -293,7 +311,9 @@ impl<'a> Effect<'a> {
                 table.list_splice(hasher, hash, key, index, removed, elements.iter());
                 0
             }
-            Self::Swap { .. } | Self::Rename { .. } => unreachable!("it is done where the tables are kept"),
+            Self::Swap { .. } | Self::Rename { .. } | Self::Derive { .. } => {
+                unreachable!("it is done where the tables are kept")
+            }
         }
     }
 }

@@ -104,6 +104,8 @@ pub struct EffectSink {
     is_recording: bool,
     /// See [`Self::allow_ranges`].
     allows_ranges: bool,
+    /// Whether the running command may record an [`Effect::Derive`] in the place of its result.
+    pub allows_derivations: bool,
     interest: Interest,
     audience: Arc<Audience>,
     tracker: Option<Arc<dyn KeyTracker>>,
@@ -363,8 +365,9 @@ impl EffectSink {
         self.push_as(slot, database, effect, &deletion);
     }
 
+    /// As [`Self::push`], where clients hear of another effect than the one that is kept.
     #[inline]
-    fn push_as(&mut self, slot: SlotId, database: Database, told: &Effect<'_>, kept: &Effect<'_>) {
+    pub(crate) fn push_as(&mut self, slot: SlotId, database: Database, told: &Effect<'_>, kept: &Effect<'_>) {
         self.pushed += 1;
         let audience = self.audience.get();
         if audience == 0 {

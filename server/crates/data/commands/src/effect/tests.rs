@@ -53,6 +53,13 @@ fn examples() -> Vec<Effect<'static>> {
         Effect::Expire { key: KEY, expire_at_ms: None },
         Effect::Patch { key: KEY, offset: 1 << 20, bytes: b"tail" },
         Effect::Clear,
+        Effect::Derive {
+            key: KEY,
+            derivation: Derivation::Bits(BitOperation::One),
+            database: Database::MAIN,
+            sources: TWO,
+            padding: 200,
+        },
         Effect::Store { key: KEY, packed: PACKED, expire_at_ms: None },
         Effect::Store { key: b"", packed: PACKED, expire_at_ms: Some(7) },
         Effect::HashSet { key: KEY, pairs: TWO },

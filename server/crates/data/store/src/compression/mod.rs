@@ -199,6 +199,11 @@ impl Compressor {
         }
     }
 
+    /// Whether the next value gets this dictionary.
+    pub(crate) fn is_current(&self, dictionary: *const Dictionary) -> bool {
+        Arc::as_ptr(self.current.as_ref().unwrap_or(&self.without_dictionary).dictionary()) == dictionary
+    }
+
     /// Whether another dictionary may be made.
     fn has_room(&self) -> bool {
         self.dictionary_bytes <= self.keys.dictionary_bytes_max()

@@ -9,7 +9,7 @@ use super::collection::{ListRef, SetRef, SortedSetRef, Type, Value, View};
 use super::entry::{Compressed, Entry, EntryRef};
 use super::expiring_hash::ExpiringHash;
 use super::stream::{Producers, Stream};
-use super::table::{PrefetchDepth, Table};
+use super::table::{PrefetchDepth, Table, TakenKey};
 use crate::prefetch::prefetch;
 use crate::{Compression, KeyHasher, ScanPosition, Stamp};
 
@@ -105,6 +105,11 @@ impl<'a> KeyRef<'a> {
             Some(string) => Some(string.len()),
             None => Some(self.compressed_string()?.expanded_len()),
         }
+    }
+
+    /// A copy under another name, if the value's memory can be copied as it is: a string, a packed collection or a list.
+    pub fn duplicate(&self, key: &[u8]) -> Option<TakenKey> {
+        TakenKey::duplicate(self.0, key)
     }
 
     /// Whether the value is compressed. No reply, record or digest may depend on that.

@@ -6,6 +6,7 @@ mod flat;
 
 use std::ops::ControlFlow;
 
+use super::collection::Big;
 use super::collection::{Type, empty_packed};
 use super::directory::{DEPTH_MAX, Directory, Node, Resized, tag_of};
 use super::entry::{Entry, NewValue};
@@ -76,6 +77,23 @@ pub struct TakenKey {
 }
 
 impl TakenKey {
+    /// See [`KeyRef::duplicate`](crate::KeyRef::duplicate).
+    pub(super) fn duplicate(entry: EntryRef<'_>, key: &[u8]) -> Option<Self> {
+        let new = |value| Entry::new(0, key, value, entry.expire_at_ms());
+        let entry = match entry.big() {
+            None if entry.compressed().is_some() => return None,
+            None if let Some(string) = entry.string() => new(NewValue::String(string)),
+            None => new(NewValue::Packed(entry.bytes())),
+            Some(Big::List(list)) => {
+                let mut entry = new(NewValue::String(&[]));
+                entry.set_big(Box::new(Big::List(list.duplicate())));
+                entry
+            }
+            Some(_) => return None,
+        };
+        Some(Self { entry, stamp: Stamp::UNSET })
+    }
+
     /// Bytes that it takes from the allocator.
     pub fn heap_bytes(&self) -> usize {
         self.entry.heap_bytes()
@@ -384,7 +402,7 @@ impl Table {
     pub fn put(&mut self, hasher: &KeyHasher, hash: u64, key: &[u8], taken: TakenKey) {
         let TakenKey { entry, stamp } = taken;
         self.remove(hash, key);
-        let mut entry = entry.renamed(key);
+        let mut entry = if entry.as_ref().key() == key { entry } else { entry.renamed(key) };
         let saved_bytes = entry.as_ref().saved_bytes();
         self.insert_made(hasher, hash, |tag| {
             entry.set_tag(tag);

@@ -12,7 +12,7 @@ use carousel_cluster::planted::{Bug, is_planted};
 use carousel_commands::DirtyFlag;
 use carousel_protocol::SlotId;
 use carousel_shard::Request;
-use carousel_shard::receipts::{Receipt, Stamp, Ticket};
+use carousel_shard::receipts::{LongRead, Receipt, Stamp, Ticket};
 
 use super::{RequestId, Sender, State, Time};
 use crate::order::{Reach, Traits};
@@ -120,14 +120,18 @@ impl Sender {
     }
 
     /// The last direct request has been executed. If it has made no record, as a read does, its reply joins the receipt of the next
-    /// write. Once that write has taken effect, the request could not be repeated with the same result.
+    /// write. Once that write has taken effect, the request could not be repeated with the same result. `request` is `None` for a
+    /// script or transaction.
     #[inline]
-    pub fn on_direct_reply(&mut self, DirectRequest { mut stamp, .. }: DirectRequest, reply: &[u8]) {
+    pub fn on_direct_reply(&mut self, direct: DirectRequest, request: Option<Request<'_>>, reply: &[u8]) {
+        let mut stamp = direct.stamp;
         if let Some(ticket) = stamp.ticket
             && !stamp.is_recorded
             && !is_planted(Bug::ReceiptLacksOpenReplies)
         {
-            stamp.receipt.add(ticket, reply);
+            let read =
+                request.and_then(|request| LongRead::of(request.command(), request.version, reply.len()));
+            stamp.receipt.add(ticket, reply, read);
         }
         self.keep_stamp(stamp);
     }

@@ -1,6 +1,7 @@
 //! The client's side: keeps its requests until they have replies, and decides what to send when.
 
 mod direct;
+mod overtaking;
 mod responses;
 mod sending;
 #[cfg(test)]
@@ -200,6 +201,8 @@ pub struct Sender {
     paused_until_ns: u64,
     /// While no request before this id waits, a summary of them. It saves looking at all requests for each new one.
     started: Option<(usize, Earlier)>,
+    /// Made for the first read that might overtake a request.
+    open_slots: Option<Box<overtaking::OpenSlots>>,
     /// Replicas may hold read leases of this node. The driver sets it before each [`Self::advance`].
     pub has_lease_holders: bool,
     /// All requests before this id have been executed.
@@ -239,6 +242,7 @@ impl Sender {
             pause_ns: PAUSE_NS_FIRST,
             paused_until_ns: 0,
             started: None,
+            open_slots: None,
             has_lease_holders: false,
             executed: 0,
             new_from: 0,

@@ -62,7 +62,7 @@ impl Client {
             stamp.receipt.clear();
             stamp.is_recorded = true;
         }
-        self.sender.on_direct_reply(direct, b"+OK\r\n");
+        self.sender.on_direct_reply(direct, Some(request), b"+OK\r\n");
     }
 
     /// The requests that start now, or after a pause.

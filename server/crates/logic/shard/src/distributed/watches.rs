@@ -10,6 +10,10 @@ use super::Participation;
 use super::message::{Blob, TxnId};
 use crate::Slots;
 
+/// About what a watch of a slot takes, and each of its keys beside the two copies of its name.
+const WATCH_BYTES: usize = 512;
+const KEY_BYTES: usize = 192;
+
 #[derive(Default)]
 pub(super) struct Watches(BTreeMap<(TxnId, SlotId), Watch>);
 
@@ -17,6 +21,8 @@ struct Watch {
     /// See [`super::Answer::Watching`].
     receipt: u64,
     keys: BTreeSet<KeyPlace>,
+    /// Its memory.
+    bytes: usize,
     dirty: DirtyFlag,
     /// The slot's leadership term when it began.
     reign: u32,
@@ -42,17 +48,38 @@ impl Participation {
         let watch = self.watches.0.entry((id, slot)).or_insert_with(|| Watch {
             receipt,
             keys: BTreeSet::new(),
+            bytes: WATCH_BYTES,
             dirty: DirtyFlag::default(),
             reign,
             is_sender_gone: is_sender_gone.clone(),
         });
-        watch.keys.extend(places.iter().cloned());
+        for place in &places {
+            if watch.keys.insert(place.clone()) {
+                watch.bytes += KEY_BYTES + 2 * place.2.len();
+            }
+        }
         (watch.receipt, places, watch.dirty.clone())
     }
 
     pub(crate) fn end_watch(&mut self, effects: &mut EffectSink, id: TxnId, slot: SlotId) {
         if let Some(Watch { keys, dirty, .. }) = self.watches.0.remove(&(id, slot)) {
             effects.change_interest(|interest| keys.iter().for_each(|place| interest.unwatch(place, &dirty)));
+        }
+    }
+
+    pub(crate) fn watch_bytes(&self) -> usize {
+        self.watches.0.values().map(|watch| watch.bytes).sum()
+    }
+
+    /// Ends the largest watches, until so many bytes are free. Their transactions fail as after a failover.
+    pub(crate) fn end_largest_watches(&mut self, effects: &mut EffectSink, mut bytes: usize) {
+        let mut by_size = Vec::from_iter(self.watches.0.iter().map(|(name, watch)| (watch.bytes, *name)));
+        by_size.sort_unstable();
+        while bytes > 0
+            && let Some((own_bytes, (id, slot))) = by_size.pop()
+        {
+            self.end_watch(effects, id, slot);
+            bytes = bytes.saturating_sub(own_bytes);
         }
     }
 

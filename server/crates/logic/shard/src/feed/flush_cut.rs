@@ -21,7 +21,7 @@ const PATIENCE_NS: u64 = 500_000_000;
 /// Why a shard that is not closed for a flush refuses it.
 pub const LAPSED: &str = "TRYAGAIN The primaries could not be paused together for the flush";
 
-/// See the module. It is part of the peer protocol.
+/// What the client's node asks of a shard before a flush. It is part of the peer protocol.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum FlushStep {
     /// Waits until no key is held and no slot is being handed over.

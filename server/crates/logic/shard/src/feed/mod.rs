@@ -3,7 +3,8 @@
 //! While a reader wants it, a shard keeps its latest committed records in memory: those that it made as a primary, and
 //! *copies* of those that it applied as a replica. Writers never wait for a reader. One that falls behind finds a gap.
 //!
-//! Readers need the names of removed members, so a record with a range is left out too. A primary makes none while it has a feed.
+//! Readers need the names of removed members and all values, so a record with a range or a derived value is left out too.
+//! A primary makes none while it has a feed.
 
 mod backlog;
 pub mod cut;
@@ -16,7 +17,7 @@ mod tests;
 
 use std::ops::Range;
 
-use carousel_commands::{Now, has_ranges};
+use carousel_commands::{Now, has_shorthand};
 use carousel_protocol::feed::Entry;
 use carousel_protocol::{Epoch, Position, Seq, SlotId};
 
@@ -132,7 +133,7 @@ impl Feed {
     pub(crate) fn add_record(&mut self, slots: &Slots, slot: SlotId, seq: Seq, commit: Seq, effects: &[u8]) {
         let entry = self.entry(slots, slot, seq, false, effects);
         let commit = (slot, commit, slots.slot(slot).reign());
-        let Some(feed) = self.live.as_mut().filter(|_| !has_ranges(effects)) else { return };
+        let Some(feed) = self.live.as_mut().filter(|_| !has_shorthand(effects)) else { return };
         let start = feed.pending_bytes.len();
         entry.encode(&mut feed.pending_bytes);
         feed.pending.push(Pending { place: start..feed.pending_bytes.len(), commit });

@@ -9,8 +9,8 @@
 
 use carousel_commands::standby_items::{ALL, HEAD, MARK, STAGED};
 use carousel_commands::{
-    Effect, EffectIter, ItemsBuf, Now, REVISION_FLOOR_MAX, raise_revision, reset_after_loss, revision_of,
-    transaction_items,
+    Effect, EffectIter, ItemsBuf, Now, REVISION_FLOOR_MAX, is_for_any_copy, raise_revision, reset_after_loss,
+    revision_of, transaction_items,
 };
 use carousel_protocol::resp::number::parse_i64;
 use carousel_protocol::resp::{Argv, ReplyWriter};
@@ -217,9 +217,7 @@ impl Shard {
 
     /// The first byte is 1 if the slot is emptied first. Effects follow.
     fn apply_batch(&mut self, slot: SlotId, bytes: &[u8]) -> Result<(), Refusal> {
-        let Some((&is_reset, effects)) =
-            bytes.split_first().filter(|(_, rest)| EffectIter::new(rest).all(|one| one.is_ok()))
-        else {
+        let Some((&is_reset, effects)) = bytes.split_first().filter(|(_, rest)| is_for_any_copy(rest)) else {
             return Err(refusal(
                 "ERR the source has sent data that this version does not understand: upgrade the standby",
             ));

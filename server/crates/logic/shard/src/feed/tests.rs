@@ -55,7 +55,7 @@ fn a_range_is_logged_only_while_no_reader_needs_its_members() {
         assert_eq!(run(shard, "ZREMRANGEBYSCORE z 2 4"), ":3|");
         assert_eq!(run(shard, "ZRANGE z 0 -1"), "*2|$1|a|$1|e|");
         let log = shard.end_turn().log.concat();
-        carousel_commands::has_ranges(carousel_wal::decode_record(&log).unwrap().unwrap().1)
+        carousel_commands::has_shorthand(carousel_wal::decode_record(&log).unwrap().unwrap().1)
     };
     let mut shard = lone_shard();
     assert!(logs_range(&mut shard));
@@ -79,7 +79,7 @@ fn a_member_logs_a_range_without_its_members() {
     run(&mut shard, "ZPOPMIN z 4");
     let log = shard.end_turn().log.concat();
     let payload = carousel_wal::decode_record(&log).unwrap().unwrap().1;
-    assert!(carousel_commands::has_ranges(payload));
+    assert!(carousel_commands::has_shorthand(payload));
 }
 
 #[test]

@@ -24,13 +24,13 @@ pub(super) struct Demand {
 }
 
 impl Demand {
-    /// Counts strong reads. `frames` is the number of records that the link has brought so far.
+    /// Counts a strong read. `frames` is the number of records that the link has brought so far.
     #[inline]
-    pub(super) fn note_reads(&mut self, now_ns: u64, reads: u64, frames: u64, reads_min: u64) {
+    pub(super) fn note_read(&mut self, now_ns: u64, frames: u64, reads_min: u64) {
         self.update(now_ns, frames, reads_min);
         self.last_read_ns = now_ns;
         if now_ns >= self.paused_until_ns {
-            self.credit = (self.credit + reads * READ_CREDIT).min(CREDIT_MAX);
+            self.credit = (self.credit + READ_CREDIT).min(CREDIT_MAX);
             self.wants_lease |= self.credit >= reads_min * READ_CREDIT;
         }
     }
@@ -76,7 +76,7 @@ mod tests {
                 self.now_ns += (u64::from(reads) + writes) * 100_000;
                 self.demand.update(self.now_ns, self.frames, READS_MIN);
                 for _ in 0..reads {
-                    self.demand.note_reads(self.now_ns, 1, self.frames, READS_MIN);
+                    self.demand.note_read(self.now_ns, self.frames, READS_MIN);
                 }
                 self.changes += u32::from(self.demand.wants_lease != before);
             }

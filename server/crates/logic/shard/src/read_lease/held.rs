@@ -84,10 +84,10 @@ impl HeldLease {
         self.offered.retain(|_, ticks| *ticks > 0);
     }
 
-    /// Counts strong reads. See [`Demand::note_reads`].
+    /// Counts a strong read. See [`Demand::note_read`].
     #[inline]
-    pub(crate) fn note_reads(&mut self, now: Now, reads: u64, frames: u64, reads_min: u64) {
-        self.demand.note_reads(now.mono_ns, reads, frames, reads_min);
+    pub(crate) fn note_read(&mut self, now: Now, frames: u64, reads_min: u64) {
+        self.demand.note_read(now.mono_ns, frames, reads_min);
     }
 
     pub(crate) fn update_demand(&mut self, now: Now, frames: u64, reads_min: u64) {

@@ -113,6 +113,14 @@ impl Upkeep<'_> {
         self.0.participation.tick(&self.0.slots, &self.0.tables, &mut self.0.effects, now)
     }
 
+    /// Frees at least so many bytes of the keys that relaying clients watch here. Returns the memory of the remaining ones.
+    pub fn trim_watches(&mut self, excess_bytes: usize) -> usize {
+        if excess_bytes > 0 {
+            self.0.participation.end_largest_watches(&mut self.0.effects, excess_bytes);
+        }
+        self.0.participation.watch_bytes()
+    }
+
     /// Gives the open transactions more time, because some shard has been busy for this long.
     pub fn postpone_recoveries(&mut self, ns: u64) {
         self.0.participation.postpone_recoveries(ns);

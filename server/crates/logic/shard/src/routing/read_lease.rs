@@ -127,19 +127,9 @@ impl Shard {
         Some((lease, lease.clock_for(now, slot, attached.attach)?))
     }
 
-    /// Counts towards the demand some reads that went to the primary only because an earlier read of their connection had.
-    pub fn count_following_reads(&mut self, now: Now, slot: SlotId, reads: u64) {
-        let Some(Attachment { link, .. }) = self.readable_attachment(slot) else { return };
-        let Some(inbound) = self.replica.links().get(&link) else { return };
-        let frames = inbound.received;
-        if let Some(lease) = self.replica.leases.get_mut(&link) {
-            lease.note_reads(now, reads, frames, self.lease_rules.reads_min);
-        }
-    }
-
     /// Counts a strong read of a slot that another node leads, for the figures, the demand and the primary's eviction.
     #[inline]
-    pub(crate) fn count_strong_read(&mut self, now: Now, request: Request<'_>, is_local: bool) {
+    pub fn count_strong_read(&mut self, now: Now, request: Request<'_>, is_local: bool) {
         if !is_local && !self.wants_read_leases() {
             return;
         }
@@ -152,7 +142,7 @@ impl Shard {
         }
         let may_ask = self.wants_read_leases();
         let lease = self.replica.leases.entry(link).or_default();
-        lease.note_reads(now, 1, frames, self.lease_rules.reads_min);
+        lease.note_read(now, frames, self.lease_rules.reads_min);
         if is_local && lease.reports_keys() && counts_as_use(request) {
             for index in request.spec.key_indices(request.argv) {
                 lease.note_key(request.slot, request.database, request.argv.get(index));

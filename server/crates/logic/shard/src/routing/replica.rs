@@ -3,7 +3,9 @@
 use bytes::Bytes;
 use carousel_cluster::controller::SlotReport;
 use carousel_cluster::planted::{Bug, is_planted};
-use carousel_commands::{Effect, EffectIter, EffectsBuf, Now, has_ranges, members_in_range};
+use carousel_commands::{
+    Effect, EffectIter, EffectsBuf, Now, has_shorthand, is_for_any_copy, members_in_range,
+};
 use carousel_protocol::{Database, Epoch, NodeId, Seq, SlotId};
 use carousel_wal::record::{RecordHeader, RecordKind, decode_record, effects_of_checked};
 
@@ -225,7 +227,7 @@ impl Shard {
             }
             ToReplica::TransferPart { slot, attach, effects } => {
                 let fits = effects.len() <= TRANSFER_PART_BYTES_MAX;
-                if !fits || !EffectIter::new(&effects).all(|effect| effect.is_ok()) {
+                if !fits || !is_for_any_copy(&effects) {
                     return Err(MessageError::Malformed(6));
                 }
                 self.transfer_part(link, slot, attach, &effects);
@@ -301,39 +303,27 @@ impl Shard {
             let (next, record) = self.slots[index].replication_mut().pending.pop_front().expect("seen above");
             // Whoever applies everything does not know that it is committed.
             let is_fed = self.feed.is_on() && seq != Seq(u64::MAX);
-            let mut named = None;
             let payload = effects_of_checked(&record);
-            if let Some(payload) = payload {
-                named = (is_fed && has_ranges(payload)).then(EffectsBuf::default);
-                self.apply_naming(slot, payload, named.as_mut());
-            }
+            let spelled_out = payload.and_then(|payload| self.apply_effects(slot, payload));
             if is_fed {
-                let named = named.map(|mut effects| effects.take());
-                self.feed.add_copy(
-                    &context!(self),
-                    slot,
-                    next,
-                    named.as_deref().or(payload).unwrap_or_default(),
-                );
+                let effects = spelled_out.as_deref().or(payload).unwrap_or_default();
+                self.feed.add_copy(&context!(self), slot, next, effects);
             }
             self.slots[index].commit = next;
         }
     }
 
-    /// Applies effects that were checked to decode.
-    pub(crate) fn apply_effects(&mut self, slot: SlotId, payload: &[u8]) {
-        self.apply_naming(slot, payload, None);
-    }
-
-    /// As [`Self::apply_effects`]. `named` gets the effects for the feed, whose readers need the members of a removed range. A
-    /// primary that has just restarted does not know of those readers yet.
-    fn apply_naming(&mut self, slot: SlotId, payload: &[u8], mut named: Option<&mut EffectsBuf>) {
+    /// Applies effects that were checked to decode. Returns them spelled out, if they [have a shorthand](has_shorthand) and the feed or
+    /// a checkpoint follows them. Their primary may know of neither.
+    pub(crate) fn apply_effects(&mut self, slot: SlotId, payload: &[u8]) -> Option<Vec<u8>> {
+        let is_followed = self.feed.is_on() || self.checkpoint.is_some();
+        let mut named = (is_followed && has_shorthand(payload)).then(EffectsBuf::default);
         let before = self.tables.used_bytes();
         let mut effects = EffectIter::new(payload);
         for effect in &mut effects {
             let (database, effect) = effect.expect("checked on arrival");
             match (&mut named, effect) {
-                (None, _) => {}
+                (None, _) | (_, Effect::Derive { .. }) => {}
                 (Some(named), Effect::UnscoreRange { key, first, last }) => {
                     let at = self.tables.key_at(slot, database, key);
                     let members = members_in_range(&self.tables, at, key, [first, last]);
@@ -345,6 +335,9 @@ impl Shard {
                 self.empty_compressed_string(slot, database, &effect);
             }
             self.tables.apply(slot, database, &effect);
+            if let (Some(named), Effect::Derive { key, .. }) = (&mut named, effect) {
+                self.tables.spell_out_key(slot, database, key, named);
+            }
         }
         if self.config.active() {
             effects.receipts().for_each(|receipt| self.receipts.remember(slot, receipt));
@@ -352,7 +345,9 @@ impl Shard {
         let index = self.slots.index(slot);
         let grown = self.tables.used_bytes() as i64 - before as i64;
         self.memory.note_copy_growth(&self.slots, index, grown);
-        self.follow_checkpoint(index, payload);
+        let spelled_out = named.map(|mut effects| effects.take());
+        self.follow_checkpoint(index, spelled_out.as_deref().unwrap_or(payload));
+        spelled_out
     }
 
     /// The planted bug of a patch that does not expand: a patch empties a value that is no plain string.

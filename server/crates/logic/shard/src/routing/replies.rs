@@ -1,11 +1,11 @@
 //! What replies and keyspace events wait for, and the receipts of replies.
 
 use carousel_cluster::planted::{Bug, is_planted};
-use carousel_commands::{KeyEvent, Now, take_removal_events};
+use carousel_commands::{EffectIter, KeyEvent, Now, take_removal_events};
 use carousel_protocol::SlotId;
 
 use crate::events::PendingEvent;
-use crate::receipts::{Inquiry, Settled, Stamp};
+use crate::receipts::{Inquiry, LongRead, NextRecord, Replies, Settled, Stamp};
 use crate::replication::confirm::is_confirmed;
 use crate::slots::is_listed;
 use crate::view::Upkeep;
@@ -80,9 +80,32 @@ impl Shard {
         result
     }
 
-    /// Adds a receipt to the record of a transaction. An `EXEC` stores the reply of each command, so that a long one loses no other.
-    pub fn record_stamp(&mut self, slot: SlotId, stamp: &mut Stamp, reply: &[u8], is_exec: bool) {
-        self.receipts.record_stamp(&mut self.effects, slot, stamp, reply, is_exec);
+    /// Adds a receipt to the record of a transaction.
+    pub fn record_stamp(&mut self, slot: SlotId, stamp: &mut Stamp, replies: Replies<'_>) {
+        let has_long_replies = !(replies.reads.is_empty() && stamp.receipt.is_empty());
+        let count_kept = || self.effects.groups().flat_map(|(_, payload)| EffectIter::new(payload)).count();
+        let takes_references =
+            has_long_replies && self.is_upgraded() && replies.effect_count == Some(count_kept() as u64);
+        let record = NextRecord { effects: &mut self.effects, slot, takes_references };
+        self.receipts.record_stamp(record, stamp, replies);
+    }
+
+    /// Whether the shard is a member of a cluster in which no node runs the last release.
+    #[inline]
+    pub(crate) fn is_upgraded(&self) -> bool {
+        self.cluster().is_some_and(|state| state.is_upgraded())
+    }
+
+    /// Executes a read again, for a receipt. `None` if one of its keys belongs to another slot now.
+    fn repeat_read(&mut self, now: Now, slot: SlotId, read: &LongRead) -> Option<Vec<u8>> {
+        let command = read.command();
+        let is_in_slot = read.keys().all(|key| self.tables.modes.slot_of(command.database, key) == slot);
+        if !is_in_slot || !self.effects.is_empty() {
+            return None;
+        }
+        let mut reply = Vec::new();
+        self.execute_on_copy(now, command.request(slot, read.version()), &mut reply);
+        Some(reply)
     }
 
     /// Answers inquiries of one origin about different slots. An answer holds once its wait is released.
@@ -96,6 +119,11 @@ impl Shard {
         let mut served: Vec<_> = inquiries.iter().filter(can_answer).collect();
         served.sort_by_key(|inquiry| inquiry.slot);
         let mut answers = self.receipts.find(now.mono_ns, &served);
+        for (inquiry, answer) in served.iter().zip(&mut answers) {
+            for (_, reply) in &mut answer.replies {
+                LongRead::resolve(reply, |read| self.repeat_read(now, inquiry.slot, read));
+            }
+        }
         if is_planted(Bug::ResendExecuted) {
             answers.iter_mut().for_each(|answer| answer.replies.clear());
         }

@@ -216,8 +216,8 @@ impl Shard {
                     let old = self.tables.replace(slot, SlotKeys::new());
                     self.memory.note_copy_growth(&self.slots, index, -(old.used_bytes() as i64));
                 }
-                RecordKind::InstallPart => self.apply_effects(slot, &payload[size_of::<u64>()..]),
-                RecordKind::Effects => self.apply_effects(slot, payload),
+                RecordKind::InstallPart => drop(self.apply_effects(slot, &payload[size_of::<u64>()..])),
+                RecordKind::Effects => drop(self.apply_effects(slot, payload)),
                 _ => {}
             }
         }

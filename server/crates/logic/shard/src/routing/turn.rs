@@ -6,7 +6,7 @@ use carousel_wal::record::{LogPosition, RecordHeader, RecordKind, append_record}
 
 use crate::context::context;
 use crate::replication::commit::may_exceed;
-use crate::slot::{LinkId, PeerIndex};
+use crate::slot::{Follower, FollowerState, LinkId, PeerIndex};
 use crate::transfer::change::Close;
 use crate::turn::{KEPT_BYTES, Made};
 use crate::view::{Log, Peers};
@@ -243,6 +243,19 @@ impl Shard {
             .set_recording(self.config.options.log || in_cluster || self.checkpoint.is_some() || has_readers);
         // Readers outside the cluster need the names of removed members.
         self.effects.allow_ranges(!has_readers);
+    }
+
+    /// Whether the next command's record on this slot reaches only complete copies, of a version that knows derived values.
+    pub(crate) fn may_derive(&self, slot: SlotId) -> bool {
+        let is_filling = |follower: &Follower| matches!(follower.state, FollowerState::Filling(_));
+        let is_followed = !self.slot_reads.is_empty()
+            || self.feed.is_on()
+            || self.checkpoint.is_some()
+            || self.copying.source.is_some()
+            || self.slot(slot).lead().is_none_or(|lead| lead.followers.iter().any(is_filling));
+        // The record of a transaction is made later, when something may have begun to follow.
+        let is_recorded_at_once = !self.is_collecting && !self.locks.is_acting();
+        is_recorded_at_once && !is_followed && self.is_upgraded()
     }
 
     fn set_logged(&mut self, is_logged: bool) {

@@ -104,6 +104,9 @@ pub(crate) fn update_notes(view: &NodeView) {
     Note::Compression.update(&settings.dir, situation.next_compress_values().then_some("yes"));
     let depth = situation.next_depth(noted_depth(&settings)).map(|depth| depth.to_string());
     Note::ListDepth.update(&settings.dir, depth.as_deref());
+    if situation.next_compress_values() || depth.is_some() {
+        Note::HasCompressed.update(&settings.dir, Some("yes"));
+    }
 }
 
 /// Keeps the notes current. The node may fill up after a setting was turned off, and before its compressed values are gone.

@@ -22,6 +22,8 @@ use carousel_wal::{
     hash_seed, record_bytes,
 };
 
+use super::fitting::Fitting;
+
 /// Bytes that a rewritten log gets in one write.
 const REWRITE_BYTES: usize = 1024 * 1024;
 /// How often a start says how far it has come.
@@ -164,6 +166,7 @@ fn read_all(
 ) -> anyhow::Result<Vec<Part>> {
     let started = Instant::now();
     let loading = &view.loading;
+    let fitting = &Fitting::new(view, options.len(), dir.was_members());
     std::thread::scope(|scope| {
         let (done, ended) = channel();
         let threads: Vec<_> = options
@@ -172,7 +175,7 @@ fn read_all(
                 let done = done.clone();
                 let thread = std::thread::Builder::new().name(format!("load-{}", options.id));
                 thread.spawn_scoped(scope, move || {
-                    let part = read_shard(dir, options, seed, verdict, opens, view);
+                    let part = read_shard(dir, options, seed, verdict, opens, view, fitting);
                     // The receiver lives as long as anybody is waited for.
                     let _ = done.send(());
                     part
@@ -198,7 +201,9 @@ fn read_all(
         let parts = threads.into_iter().map(|thread| {
             thread.join().unwrap_or_else(|_| Err(anyhow!("a thread that read the log panicked, see above")))
         });
-        parts.collect()
+        let mut parts: Vec<Part> = parts.collect::<anyhow::Result<_>>()?;
+        fitting.finish(parts.iter_mut().map(|part| &mut part.shard));
+        Ok(parts)
     })
 }
 
@@ -230,12 +235,13 @@ fn read_shard(
     verdict: &Verdict,
     opens: bool,
     view: &NodeView,
+    fitting: &Fitting,
 ) -> anyhow::Result<Part> {
     let id = options.id;
     let shard_count = options.shard_count;
     let mut shard = Shard::new(options);
     shard.tables.set_hash_seed(seed);
-    let mut meter = Meter { view, defragmenter: Defragmenter::new(id), bytes: 0, keys: 0 };
+    let mut meter = Meter { view, fitting, defragmenter: Defragmenter::new(id), bytes: 0, keys: 0 };
     let mut sink = |header: RecordHeader, payload: &[u8]| {
         let is_ours = ShardId::of_slot(header.slot, shard_count) == id;
         // A promise is about many slots, of which the header names one.
@@ -262,7 +268,7 @@ fn read_shard(
             reports.push(dir.shard_log(other).read(voids(other), &mut sink)?);
         }
     }
-    meter.look(&shard);
+    meter.look(&mut shard);
     meter.defragmenter.retire(view);
     shard.log().replay_done();
     Ok(Part { shard, log, reports })
@@ -284,9 +290,10 @@ fn settle(log: &mut Log<DiskStorage>, notes: Option<&Vec<Note>>) -> anyhow::Resu
     Ok(())
 }
 
-/// Reports how far a thread has come, and defragments its shard.
+/// Reports how far a thread has come, and keeps the memory of its shard in bounds.
 struct Meter<'a> {
     view: &'a NodeView,
+    fitting: &'a Fitting,
     defragmenter: Defragmenter,
     /// Read since the last look.
     bytes: u64,
@@ -315,7 +322,8 @@ impl Meter<'_> {
         Ok(())
     }
 
-    fn look(&mut self, shard: &Shard) {
+    fn look(&mut self, shard: &mut Shard) {
+        self.fitting.review(shard);
         let keys = shard.tables.keys_total() as i64;
         self.view.loading.advance(std::mem::take(&mut self.bytes), keys - self.keys);
         self.keys = keys;

@@ -1,6 +1,7 @@
 //! The start of a node: reading the disk, and settling its identity and its peer protocol.
 
 pub(crate) mod activate;
+mod fitting;
 pub(crate) mod hash_seed;
 pub(crate) mod identity;
 pub mod load;

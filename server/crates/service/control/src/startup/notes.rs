@@ -26,6 +26,8 @@ pub(crate) enum Note {
     Compression,
     /// The next start must load lists compressed. Holds the depth.
     ListDepth,
+    /// The node has compressed at some time, so its logs may have data that fits only compressed. Holds `yes`.
+    HasCompressed,
 }
 
 impl Note {
@@ -39,6 +41,7 @@ impl Note {
             Self::Standalone => "standalone",
             Self::Compression => "compress-values",
             Self::ListDepth => "list-compress-depth",
+            Self::HasCompressed => "has-compressed",
         }
     }
 

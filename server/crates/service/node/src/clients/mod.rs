@@ -13,6 +13,7 @@ mod taps;
 #[cfg(test)]
 mod testing;
 mod tracking;
+pub mod watch_memory;
 
 pub use in_flight::InFlight;
 pub use mode::{Mode, Routing};

@@ -23,6 +23,7 @@ use super::mode::Mode;
 use super::pubsub::Kind;
 use super::push::PushQueue;
 use super::tracking::TrackingMode;
+use super::watch_memory::{WatchMemory, WatchPart};
 
 /// One end of a client's connection.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -130,6 +131,8 @@ pub struct Client {
     queued_bytes: AtomicUsize,
     /// The memory of what `CO.WAIT` runs for it.
     wait_bytes: AtomicUsize,
+    /// The memory of the keys of its `WATCH`.
+    watched_bytes: AtomicUsize,
     /// Of its last WATCH.
     watch: Mutex<WeakDirtyFlag>,
     names: Mutex<ClientNames>,
@@ -161,6 +164,8 @@ pub struct ClientBuffers {
     pub input_max: usize,
     /// The same with replies.
     pub output_max: usize,
+    /// The part of all that is for watches, also for those of other nodes' clients.
+    pub watches: usize,
 }
 
 /// How `CLIENT UNBLOCK` ends a wait.
@@ -460,8 +465,9 @@ impl Client {
         self.wait_bytes.store(bytes, Ordering::Relaxed);
     }
 
-    /// It watches keys; the flag says whether one has changed, and goes with the last of them.
-    pub fn set_watch(&self, trip: &DirtyFlag) {
+    /// It watches keys that take so much memory. The flag says whether one has changed, and goes with the last of them.
+    pub fn set_watch(&self, trip: &DirtyFlag, bytes: usize) {
+        self.watched_bytes.store(bytes, Ordering::Relaxed);
         *self.watch.lock().unwrap_or_else(PoisonError::into_inner) = trip.downgrade();
     }
 
@@ -489,14 +495,22 @@ impl Client {
         }
     }
 
-    /// Bytes of its requests that are not executed, of replies that are not sent, of what MULTI has queued, and of its waits.
+    /// Bytes of its requests that are not executed, of replies that are not sent, of what MULTI has queued, and of its waits and watches.
     fn buffered(&self) -> [usize; 4] {
         [
             self.input_bytes.load(Ordering::Relaxed),
             self.output_bytes(),
             self.queued_bytes.load(Ordering::Relaxed),
-            self.wait_bytes.load(Ordering::Relaxed),
+            self.wait_bytes.load(Ordering::Relaxed) + self.watched_bytes(),
         ]
+    }
+
+    /// The memory of the keys of its `WATCH`, until that has ended.
+    fn watched_bytes(&self) -> usize {
+        match self.watched_bytes.load(Ordering::Relaxed) {
+            bytes @ 1.. if self.watch.lock().unwrap_or_else(PoisonError::into_inner).is_alive() => bytes,
+            _ => 0,
+        }
     }
 
     /// Whole seconds since it connected.
@@ -565,6 +579,8 @@ impl Client {
 pub struct ClientRegistry {
     /// Clients that were disconnected for `maxmemory-clients`.
     pub evicted: AtomicU64,
+    /// What watches take.
+    pub watches: WatchMemory,
     last_id: AtomicU64,
     /// New clients are dismissed at once.
     is_closed: AtomicBool,
@@ -617,6 +633,7 @@ impl ClientRegistry {
             queued: AtomicI32::new(-1),
             queued_bytes: AtomicUsize::new(0),
             wait_bytes: AtomicUsize::new(0),
+            watched_bytes: AtomicUsize::new(0),
             watch: Mutex::default(),
             names: Mutex::default(),
             account: Mutex::default(),
@@ -689,8 +706,11 @@ impl ClientRegistry {
         self.lock().values().filter(is_served).cloned().collect()
     }
 
-    /// Disconnects the clients with the largest buffers, until those of the others fit in `bytes_max`.
+    /// Disconnects the clients with the largest buffers, until those of the others fit in `bytes_max`, beside the watches that this node
+    /// has as a primary.
     pub fn evict_above(&self, bytes_max: usize) {
+        let bytes_max =
+            bytes_max.saturating_sub(self.watches.bytes_of(WatchPart::AtPrimary)).max(bytes_max / 4);
         let counted = self.all().into_iter().filter(|client| !client.no_evict.load(Ordering::Relaxed));
         let mut clients: Vec<(usize, _)> =
             counted.map(|client| (client.buffered().iter().sum(), client)).collect();
@@ -711,12 +731,15 @@ impl ClientRegistry {
 
     /// What they take just now.
     pub fn buffers(&self) -> ClientBuffers {
-        self.lock().values().fold(ClientBuffers::default(), |sum, client| {
+        let at_primary = self.watches.bytes_of(WatchPart::AtPrimary);
+        let of_no_client = ClientBuffers { all: at_primary, watches: at_primary, ..ClientBuffers::default() };
+        self.lock().values().fold(of_no_client, |sum, client| {
             let [input, output, queued, waits] = client.buffered();
             ClientBuffers {
                 all: sum.all + input + output + queued + waits,
                 input_max: sum.input_max.max(input),
                 output_max: sum.output_max.max(output),
+                watches: sum.watches + waits,
             }
         })
     }
@@ -860,7 +883,10 @@ mod tests {
         assert!(client.line(at(3500)).contains(" obl=300 "));
         client.set_input(40);
         client.set_queued(Some((2, 5)));
-        assert_eq!(registry.buffers(), ClientBuffers { all: 345, input_max: 40, output_max: 300 });
+        assert_eq!(
+            registry.buffers(),
+            ClientBuffers { all: 345, input_max: 40, output_max: 300, watches: 0 }
+        );
         client.set_output(10);
         assert_eq!([3600, 9000].map(|ms| client.output_above_ms(299, at(ms))), [0, 0]);
     }

@@ -239,8 +239,8 @@ pub const TABLE: &[SettingSpec] = &[
         composite!(maxmemory_clients, "bytes, or a percentage of `maxmemory` such as 5%"),
     )
     .doc(
-        "Limit on the buffers of all clients together, checked every 100 ms. Above it, the clients \
-             with the largest buffers are disconnected. Clients with `CLIENT NO-EVICT on` do not count. 0 \
+        "Limit on the buffers and watches of all clients together, checked every 100 ms. Above it, the clients \
+             that take the most are disconnected. Clients with `CLIENT NO-EVICT on` do not count. 0 \
              turns it off.",
     ),
     live("compress-values", "no", yes_no!(compress_values)).doc(

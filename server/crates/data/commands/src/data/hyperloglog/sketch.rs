@@ -13,8 +13,8 @@
 use std::borrow::Cow;
 
 use super::{estimate, sparse};
-use crate::data::kernels;
 use crate::error::CommandError;
+use crate::kernels;
 
 /// Bits of an element's hash that choose its register.
 const INDEX_BITS: u32 = 14;

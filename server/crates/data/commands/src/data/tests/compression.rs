@@ -328,6 +328,61 @@ fn a_key_that_is_read_often_becomes_plain() {
     assert!(!is_compressed(&tables, Database::MAIN, "job:1"));
 }
 
+const LOGS: usize = 60;
+
+fn log_name(number: usize) -> Vec<u8> {
+    format!("log:{}", number % LOGS).into_bytes()
+}
+
+/// Tables with [`LOGS`] compressed strings of 100 kB, which are three times what the warm list usually holds.
+fn tables_with_logs() -> Tables {
+    let mut tables = new_tables(Compression::On);
+    for number in 0..LOGS {
+        let effect =
+            Effect::Set { key: &log_name(number), value: &text(number, 100_000), expire_at_ms: None };
+        tables.apply(slot(), Database::MAIN, &effect);
+    }
+    assert_eq!(tables.compressed_values(), LOGS);
+    tables
+}
+
+fn patch_log(tables: &mut Tables, number: usize) {
+    tables.apply(slot(), Database::MAIN, &Effect::Patch { key: &log_name(number), offset: 0, bytes: b"x" });
+}
+
+fn read_log(tables: &mut Tables, number: usize) {
+    let key = &log_name(number);
+    tables.read(tables.key_at(slot(), Database::MAIN, key), key, 0, &mut EffectSink::new());
+}
+
+#[test]
+fn large_values_that_are_used_in_turn_become_plain_until_the_load_ends() {
+    for load in [patch_log, read_log] {
+        let mut tables = tables_with_logs();
+        (0..LOGS).for_each(|number| load(&mut tables, number));
+        assert!(tables.compressed_values() > LOGS / 2, "one use makes no key busy");
+        (0..5 * LOGS).for_each(|number| load(&mut tables, number));
+        assert_eq!(tables.compressed_values(), 0);
+        (0..100).for_each(|_| tables.tidy_compression());
+        while tables.compress_some() {}
+        assert!(plain_bytes(&tables) <= 2 << 20);
+    }
+}
+
+#[test]
+fn busy_values_are_compressed_when_memory_gets_short() {
+    let mut tables = tables_with_logs();
+    tables.set_bytes_max(Some(256 * 32 * (2 << 20)));
+    (0..5 * LOGS).for_each(|number| patch_log(&mut tables, number));
+    assert_eq!(tables.compressed_values(), 0);
+    tables.set_node_bytes(tables.bytes_max());
+    while tables.compress_some() {}
+    for load in [patch_log, read_log] {
+        (0..5 * LOGS).for_each(|number| load(&mut tables, number));
+        assert!(plain_bytes(&tables) <= 2 << 20);
+    }
+}
+
 #[test]
 fn a_key_that_drops_out_while_its_slot_is_lent_is_compressed_when_the_slot_comes_back() {
     let mut tables = tables_with_jobs(Compression::On);

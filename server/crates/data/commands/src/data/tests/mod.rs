@@ -8,6 +8,7 @@ mod compare;
 mod compression;
 mod databases;
 mod defrag;
+mod derived;
 mod dispatch;
 mod dump;
 mod dump_streams;

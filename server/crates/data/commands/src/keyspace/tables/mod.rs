@@ -3,6 +3,7 @@
 mod compression;
 mod coordinated;
 mod counted;
+pub(crate) mod derived;
 mod lending;
 mod observed;
 mod sampled;
@@ -442,6 +443,9 @@ impl Tables {
             Effect::Swap { with } => self.swap_tables(slot, [database, with]),
             Effect::Rename { key, database: into, to } => {
                 self.move_key(self.key_at(slot, database, key), key, (into, to));
+            }
+            Effect::Derive { key, derivation, database: of_sources, sources, .. } => {
+                self.apply_derivation(self.key_at(slot, database, key), key, derivation, of_sources, sources);
             }
             ref effect => {
                 let Some(key) = effect.key() else { return self.drop_table(slot, database) };

@@ -19,7 +19,7 @@ const COPIED_BYTES_MAX: usize = 1024;
 
 /// What takes back the changes since [`Tables::begin_undo`].
 pub struct UndoLog {
-    /// They are done from the last to the first.
+    /// An undo takes the steps from the last to the first.
     steps: Vec<Step>,
     /// The keys and the encoded effects of the steps.
     bytes: Vec<u8>,

@@ -252,9 +252,21 @@ impl Entry {
         }
     }
 
+    /// Compresses a compressed value again with the current dictionary, if that makes it smaller.
+    pub(in crate::structures) fn recompress(&mut self, hasher: &KeyHasher, compressor: &mut Compressor) {
+        let is_outdated = |value: &Compressed<'_>| !compressor.is_current(value.dictionary());
+        if let Some(compressed) = self.as_ref().compressed().filter(is_outdated) {
+            self.take_if_smaller(compressed.to_entry(), hasher, compressor);
+        }
+    }
+
     /// Replaces a hash that has lost its last expiry by the compressed table of its fields, if that is smaller.
     fn compress_as_table(&mut self, table: Table, hasher: &KeyHasher, compressor: &mut Compressor) {
-        let mut copy = Self::of_hash_table(self.as_ref(), table);
+        self.take_if_smaller(Self::of_hash_table(self.as_ref(), table), hasher, compressor);
+    }
+
+    /// Compresses a plain copy of this entry, and takes that in its place if it is smaller.
+    fn take_if_smaller(&mut self, mut copy: Self, hasher: &KeyHasher, compressor: &mut Compressor) {
         copy.compress(hasher, compressor);
         if copy.as_ref().compressed().is_some() && copy.heap_bytes() < self.heap_bytes() {
             copy.set_tag(self.tag());

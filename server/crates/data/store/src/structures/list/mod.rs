@@ -100,6 +100,25 @@ impl List {
         list
     }
 
+    /// A copy with the same runs. Those that are compressed stay so.
+    pub(crate) fn duplicate(&self) -> Self {
+        let mut list = Self::new();
+        for group in &self.groups {
+            let mut copy = Group::default();
+            for run in group.runs() {
+                count_made();
+                copy.push(run.duplicate());
+            }
+            list.groups_bytes += copy.heap_bytes();
+            list.groups.push_back(copy);
+        }
+        list.len = self.len;
+        list.last_lens.clone_from(&self.last_lens);
+        list.census = self.census;
+        list.edited = self.edited;
+        list
+    }
+
     /// Number of items.
     #[inline]
     pub fn len(&self) -> usize {

@@ -37,6 +37,13 @@ impl Run {
         Self { buffer, start: 0, len: to_u16(items.len()), edits_until_retry: 0 }
     }
 
+    /// A copy with the same capacity, and so the same memory.
+    pub(super) fn duplicate(&self) -> Self {
+        let mut buffer = Vec::with_capacity(self.buffer.capacity());
+        buffer.extend_from_slice(&self.buffer);
+        Self { buffer, ..*self }
+    }
+
     /// Number of items.
     pub(super) fn len(&self) -> usize {
         usize::from(self.len)

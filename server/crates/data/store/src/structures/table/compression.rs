@@ -25,6 +25,11 @@ impl Table {
         self.change_by_hash(hasher, hash, |entry| entry.compress(hasher, compressor)).is_some()
     }
 
+    /// Gives the key's compressed value the current dictionary, if that makes it smaller.
+    pub fn recompress(&mut self, hasher: &KeyHasher, hash: u64, compressor: &mut Compressor) {
+        self.change_by_hash(hasher, hash, |entry| entry.recompress(hasher, compressor));
+    }
+
     /// See [`List::compress_some`](crate::List::compress_some). `None` also if the key holds no big list.
     pub fn compress_list(
         &mut self,

@@ -4,12 +4,14 @@
 //! 2. A hash, a JSON document, and a string that is changed in part are plain while they are in the [warm list](warm). The write that
 //!    pushes a key out of the list compresses it. So no load can expand more than the list's share of the memory.
 //! 3. A read expands a copy. One in about 64 moves the value to the warm list instead, so busy keys are soon plain.
-//! 4. A [pass] compresses the keys that are older than the setting.
+//! 4. The list grows for large values that are [busy], while memory is plentiful.
+//! 5. A [pass] compresses the keys that are older than the setting.
 //!
 //! Lists compress their own inner runs as they change.
 //!
 //! Compressing is no change of a key: it has no effect, and no observer hears of it. The reserved database is never compressed.
 
+mod busy;
 mod pass;
 mod sample;
 mod warm;
@@ -19,6 +21,7 @@ use std::ops::RangeInclusive;
 use carousel_protocol::{Database, SlotId};
 use carousel_store::{Compression, Compressor, KeyHasher, KeyRef, KeySizes, Packing, Scratch, Table};
 
+use self::busy::{BusyKeys, LARGE_BYTES};
 use self::pass::Pass;
 pub use self::sample::Drawn;
 use self::warm::WarmList;
@@ -32,6 +35,9 @@ const READS_PER_WARMING: RangeInclusive<u32> = 48..=80;
 const WARM_PART: usize = 32;
 /// It may always take this much, unless that is more than its fraction of the shard's part of `maxmemory`.
 const WARM_BYTES_MIN: usize = 2 << 20;
+/// Busy keys may add this fraction of the keys' memory to the list, or these bytes if that is more.
+const BUSY_PART: usize = 4;
+const BUSY_BYTES_MIN: usize = 64 << 20;
 /// While the list is too long, a step of background work compresses so many of its bytes.
 const COOLING_STEP_BYTES: usize = 32 << 10;
 
@@ -47,6 +53,9 @@ pub(super) struct Compressing {
     /// Holds the value that a command is reading.
     pub(super) scratch: Scratch,
     warm: WarmList,
+    busy: BusyKeys,
+    /// See [`Tables::set_node_bytes`].
+    plentiful_bytes: Option<usize>,
     /// The reads until one warms its key, and their number from the last such read on.
     reads_left: u32,
     reads_per_warming: u32,
@@ -136,6 +145,7 @@ impl Tables {
     pub fn tidy_compression(&mut self) {
         self.compressing.scratch = Scratch::new();
         self.compressing.warm.shrink();
+        self.compressing.busy.age();
         let is_off = self.compression() == Compression::Off;
         let has_keys = self.used_bytes_of_keys() > 0;
         let Some(compressor) = &mut self.compressing.compressor else { return };
@@ -156,6 +166,7 @@ impl Tables {
         }
         if packing.compression == Compression::Off {
             self.compressing.warm = WarmList::default();
+            self.compressing.busy = BusyKeys::default();
         }
         if packing.compresses() {
             self.begin_pass();
@@ -173,6 +184,18 @@ impl Tables {
     /// Says whether reads may move keys to the warm list. That takes memory, also for good: a later dictionary may suit a key less.
     pub fn set_reads_may_warm(&mut self, may: bool) {
         self.compressing.keeps_read_keys_cold = !may;
+    }
+
+    /// Says how much memory the keys of all shards take. Busy keys stay plain only up to three quarters of the limit. Until the first
+    /// call, each shard assumes that the others take as much as it does.
+    pub fn set_node_bytes(&mut self, node_bytes: usize) {
+        let shard_count = usize::from(self.slots.shard_count());
+        let own_bytes = self.used_bytes_of_keys() + self.plentiful_node_bytes() / shard_count;
+        self.compressing.plentiful_bytes = Some(own_bytes.saturating_sub(node_bytes / shard_count));
+    }
+
+    fn plentiful_node_bytes(&self) -> usize {
+        self.bytes_max / 4 * 3
     }
 
     /// Whether [`Self::compress_some`] has work.
@@ -280,9 +303,22 @@ impl Tables {
     /// Called before a command reads the key, while compression is on.
     #[inline]
     pub(super) fn count_read(&mut self, at: KeyAt, key: &[u8]) {
+        let compressed = self.table(at.slot, at.database).get(at.hash, key).filter(KeyRef::is_compressed);
+        if let Some(bytes @ LARGE_BYTES..) = compressed.map(|key| key.full_bytes()) {
+            self.count_large_read(at, bytes);
+        }
         match self.compressing.reads_left {
             0 | 1 => self.warm_by_read(at, key),
             _ => self.compressing.reads_left -= 1,
+        }
+    }
+
+    /// Makes a busy value plain, if that pushes no other key out of the warm list.
+    #[cold]
+    fn count_large_read(&mut self, at: KeyAt, bytes: usize) {
+        let has_room = self.compressing.busy.room_bytes() + bytes <= self.busy_bytes_max();
+        if self.compressing.busy.note_expansion(at.hash) && has_room {
+            self.warm_up(at);
         }
     }
 
@@ -345,17 +381,39 @@ impl Tables {
             return;
         };
         let memory_bytes = key.memory_bytes();
+        if memory_bytes >= LARGE_BYTES
+            && !self.compressing.warm.contains(at)
+            && self.compressing.busy.note_expansion(at.hash)
+        {
+            self.compressing.busy.add_room(memory_bytes, self.busy_bytes_max());
+        }
         let grown_bytes = self.compressing.warm.keep(at, memory_bytes);
         // After the bound has fallen, a write does only a part of the work that this causes.
         self.cool(2 * grown_bytes, Some(at));
     }
 
     fn warm_bytes_max(&self) -> usize {
+        self.usual_warm_bytes() + self.compressing.busy.room_bytes().min(self.busy_bytes_max())
+    }
+
+    fn usual_warm_bytes(&self) -> usize {
         if self.compression() == Compression::Always {
             return 0;
         }
         let share_of_limit = self.bytes_max / usize::from(self.slots.shard_count()) / WARM_PART;
         (self.used_bytes_of_keys() / WARM_PART).max(WARM_BYTES_MIN.min(share_of_limit))
+    }
+
+    /// The most that busy keys may add to the warm list.
+    fn busy_bytes_max(&self) -> usize {
+        if self.compression() == Compression::Always || self.compressing.is_borrower {
+            return 0;
+        }
+        let by_equal_shards = self.plentiful_node_bytes() / usize::from(self.slots.shard_count());
+        let plentiful_bytes = self.compressing.plentiful_bytes.unwrap_or(by_equal_shards);
+        let added_bytes = self.compressing.warm.bytes().saturating_sub(self.usual_warm_bytes());
+        let other_bytes = self.used_bytes_of_keys().saturating_sub(added_bytes);
+        plentiful_bytes.saturating_sub(other_bytes).min((other_bytes / BUSY_PART).max(BUSY_BYTES_MIN))
     }
 
     /// Compresses the oldest keys of the warm list while it is too long, up to about `budget_bytes` of them. Returns whether the

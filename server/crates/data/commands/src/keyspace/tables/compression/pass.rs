@@ -24,6 +24,8 @@ pub(super) struct Pass {
     found: Vec<Found>,
     /// An estimate, because keys come and go.
     keys_left: usize,
+    /// It also gives compressed values the current dictionary.
+    recompresses: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -37,6 +39,10 @@ enum Found {
         at: KeyAt,
         bytes: usize,
     },
+    Compressed {
+        at: KeyAt,
+        bytes: usize,
+    },
     /// A big list, and the position in it.
     List {
         at: KeyAt,
@@ -46,7 +52,7 @@ enum Found {
 
 impl Found {
     fn at(&self) -> KeyAt {
-        let (Self::Value { at, .. } | Self::List { at, .. }) = *self;
+        let (Self::Value { at, .. } | Self::Compressed { at, .. } | Self::List { at, .. }) = *self;
         at
     }
 }
@@ -57,8 +63,18 @@ impl Tables {
         let mut slots = SlotSet::new(self.slots.len());
         (0..self.slots.len()).for_each(|index| slots.insert(index));
         let keys_left = self.keys_total() + self.lent_keys() as usize;
-        let pass = Pass { slots, current: None, found: Vec::new(), keys_left };
+        let pass = Pass { slots, current: None, found: Vec::new(), keys_left, recompresses: false };
         self.compressing.pass = (keys_left > 0).then(|| Box::new(pass));
+    }
+
+    /// Compresses all values at once, and gives each the current dictionary if that makes it smaller. No slot may be lent.
+    pub fn compress_all(&mut self) {
+        self.begin_pass();
+        if let Some(pass) = &mut self.compressing.pass {
+            pass.recompresses = true;
+        }
+        while self.compress_some() {}
+        self.tidy_compression();
     }
 
     /// Makes a pass go over the slot, from its start.
@@ -70,6 +86,7 @@ impl Tables {
                 current: None,
                 found: Vec::new(),
                 keys_left: 0,
+                recompresses: false,
             })
         });
         pass.slots.insert(self.slots.index_of(slot));
@@ -118,6 +135,14 @@ impl Tables {
                 self.compress(at);
                 *budget_bytes = budget_bytes.saturating_sub(bytes);
             }
+            Found::Compressed { at, bytes } => {
+                let sizes = self.key_sizes();
+                self.convert(at, |table, hasher, compressing| {
+                    compressing
+                        .with_compressor(sizes, |compressor| table.recompress(hasher, at.hash, compressor));
+                });
+                *budget_bytes = budget_bytes.saturating_sub(bytes);
+            }
             Found::List { at, from } => {
                 let next = self
                     .convert(at, |table, hasher, _| table.compress_list(hasher, at.hash, from, budget_bytes));
@@ -144,6 +169,8 @@ impl Tables {
                 let at = || self.key_at(slot, database, key.key());
                 if let Some(ListRef::Big(_)) = key.view() {
                     pass.found.push(Found::List { at: at(), from: 0 });
+                } else if pass.recompresses && key.is_compressed() {
+                    pass.found.push(Found::Compressed { at: at(), bytes: key.full_bytes() });
                 } else if key.is_compressible(self.compression()) && !self.compressing.warm.contains(at()) {
                     pass.found.push(Found::Value { at: at(), bytes: key.memory_bytes() });
                 }

@@ -10,7 +10,11 @@
 //! Such a request must not take effect later either. Its old primary refuses it because its link is *fenced*: the proxy has asked
 //! over a newer one. The primary of a later epoch refuses it because of the ticket.
 
-use std::collections::VecDeque;
+mod long_read;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, VecDeque};
 
 use carousel_cluster::SlotMask;
 use carousel_commands::{DirtyFlag, EffectSink};
@@ -18,6 +22,7 @@ use carousel_protocol::varint::{put_varint, take_varint};
 use carousel_protocol::{Epoch, SlotId};
 use serde::{Deserialize, Serialize};
 
+pub use self::long_read::LongRead;
 use crate::distributed::Blob;
 use crate::merge::elements;
 use crate::route::TRY_AGAIN;
@@ -48,47 +53,119 @@ pub struct Ticket {
     pub epoch: Epoch,
 }
 
-/// A receipt that is being put together: the origin, and for each request its number and reply.
+/// A receipt that is being put together.
 #[derive(Clone, Default)]
-pub struct Receipt(Vec<u8>);
+pub struct Receipt {
+    /// For the next record: the origin, and for each request its number and reply.
+    bytes: Vec<u8>,
+    /// The long replies that no record has whole. The first record that changes a key of one gets it.
+    long_replies: VecDeque<LongReply>,
+}
+
+#[derive(Clone)]
+struct LongReply {
+    ticket: Ticket,
+    read: LongRead,
+    reply: Vec<u8>,
+    /// A record has a reference to it.
+    is_referenced: bool,
+}
 
 impl Receipt {
-    /// Adds a request.
-    pub fn add(&mut self, ticket: Ticket, reply: &[u8]) {
-        let fits = reply.len() <= SHORT_REPLY_BYTES || self.0.len() + reply.len() <= REPLY_BYTES_MAX;
-        let kept = if fits { reply } else { &[] };
-        self.0.reserve((kept.len() + 24).max(RECEIPT_BYTES_MIN.saturating_sub(self.0.len())));
-        if self.0.is_empty() {
-            self.0.extend(ticket.origin.to_le_bytes());
+    /// Adds a request. `read` gives the same reply.
+    #[inline]
+    pub fn add(&mut self, ticket: Ticket, reply: &[u8], read: Option<LongRead>) {
+        match read {
+            Some(read) if reply.len() <= REPLY_BYTES_MAX => self.add_long(ticket, reply, read),
+            _ => self.put(ticket, reply),
         }
-        put_varint(&mut self.0, ticket.number);
-        put_varint(&mut self.0, kept.len() as u64);
-        self.0.extend_from_slice(kept);
+    }
+
+    fn add_long(&mut self, ticket: Ticket, reply: &[u8], read: LongRead) {
+        let mut bytes = reply.len() + self.long_replies.iter().map(|long| long.reply.len()).sum::<usize>();
+        while bytes > REPLY_BYTES_MAX {
+            let Some(oldest) = self.long_replies.pop_front_if(|oldest| oldest.is_referenced) else {
+                return self.put(ticket, &[]);
+            };
+            bytes -= oldest.reply.len();
+        }
+        self.long_replies.push_back(LongReply { ticket, read, reply: reply.into(), is_referenced: false });
+    }
+
+    fn put(&mut self, ticket: Ticket, reply: &[u8]) {
+        let bytes = &mut self.bytes;
+        let fits = reply.len() <= SHORT_REPLY_BYTES || bytes.len() + reply.len() <= REPLY_BYTES_MAX;
+        let kept = if fits { reply } else { &[] };
+        bytes.reserve((kept.len() + 24).max(RECEIPT_BYTES_MIN.saturating_sub(bytes.len())));
+        if bytes.is_empty() {
+            bytes.extend(ticket.origin.to_le_bytes());
+        }
+        put_varint(bytes, ticket.number);
+        put_varint(bytes, kept.len() as u64);
+        bytes.extend_from_slice(kept);
+    }
+
+    /// Puts in the long replies that the next record must have whole, and references to the new ones among the others.
+    fn put_long_replies(&mut self, outlives_record: impl Fn(&LongRead) -> bool) {
+        for mut long in std::mem::take(&mut self.long_replies) {
+            if !outlives_record(&long.read) {
+                self.put(long.ticket, &long.reply);
+                continue;
+            }
+            if !long.is_referenced {
+                self.put(long.ticket, &long.read.reference_to(&long.reply));
+                long.is_referenced = true;
+            }
+            self.long_replies.push_back(long);
+        }
     }
 
     /// Whether it has no request.
     #[inline]
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.bytes.is_empty() && self.long_replies.is_empty()
     }
 
     /// Removes all requests, and frees the memory of long replies.
     #[inline]
     pub fn clear(&mut self) {
-        self.0.clear();
-        self.0.shrink_to(RECEIPT_BYTES_KEPT);
+        self.bytes.clear();
+        self.bytes.shrink_to(RECEIPT_BYTES_KEPT);
+        self.long_replies.clear();
     }
 
     /// Removes the requests before this one. Returns whether any is left.
     pub fn keep_from(&mut self, number: u64) -> bool {
-        let mut rest = self.0.get(size_of::<u64>()..).unwrap_or_default();
+        let mut rest = self.bytes.get(size_of::<u64>()..).unwrap_or_default();
         let mut kept_bytes = rest.len();
         while take_varint(&mut rest).is_ok_and(|own| own < number) && take_bytes(&mut rest).is_some() {
             kept_bytes = rest.len();
         }
-        self.0.drain(if kept_bytes == 0 { 0 } else { size_of::<u64>() }..self.0.len() - kept_bytes);
-        kept_bytes > 0
+        self.bytes.drain(if kept_bytes == 0 { 0 } else { size_of::<u64>() }..self.bytes.len() - kept_bytes);
+        self.long_replies.retain(|long| long.ticket.number >= number);
+        !self.is_empty()
     }
+}
+
+/// The replies that a transaction adds to its receipt.
+#[derive(Default)]
+pub struct Replies<'a> {
+    /// The reply of the whole request.
+    pub reply: &'a [u8],
+    /// The receipt of an `EXEC` has the reply of each command, so that a long one loses no other.
+    pub is_exec: bool,
+    /// The long reads among the commands of an `EXEC`, by their positions.
+    pub reads: BTreeMap<usize, LongRead>,
+    /// The number of the transaction's effects, if it is known.
+    pub effect_count: Option<u64>,
+}
+
+/// The record that is about to get a receipt.
+pub(crate) struct NextRecord<'a> {
+    pub(crate) effects: &'a mut EffectSink,
+    pub(crate) slot: SlotId,
+    /// `effects` has all that the request has changed, and every copy can resolve a reference.
+    pub(crate) takes_references: bool,
 }
 
 /// What makes a relayed write take effect at most once.
@@ -134,7 +211,7 @@ impl Inquiry {
 /// The answer to an [`Inquiry`].
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Settled {
-    /// The requests that were executed, with their replies. One that was too long is empty.
+    /// The requests that were executed, with their replies. One that is lost is empty. Of two with one number, the later counts.
     pub replies: Vec<(u64, Blob)>,
     /// No receipt of the slot is missing that was made within this time before the answer.
     pub covered_ns: u64,
@@ -252,44 +329,43 @@ impl Receipts {
     /// Ends the record of the command that [`crate::Shard::with_stamp`] executes.
     pub(crate) fn finish_receipt(
         &mut self,
-        effects: &mut EffectSink,
-        slot: SlotId,
+        record: NextRecord<'_>,
         ticket: Ticket,
         reply: &[u8],
+        read: Option<LongRead>,
     ) {
         let mut receipt = std::mem::take(&mut self.draft);
-        receipt.add(ticket, reply);
-        self.add_receipt(effects, slot, &mut receipt);
+        receipt.add(ticket, reply, read);
+        self.add_receipt(record, &mut receipt);
         self.draft = receipt;
         self.is_recorded = true;
     }
 
     /// Adds a receipt to the record of a transaction.
-    pub(crate) fn record_stamp(
-        &mut self,
-        effects: &mut EffectSink,
-        slot: SlotId,
-        stamp: &mut Stamp,
-        reply: &[u8],
-        is_exec: bool,
-    ) {
+    pub(crate) fn record_stamp(&mut self, record: NextRecord<'_>, stamp: &mut Stamp, replies: Replies<'_>) {
         let Some(ticket) = stamp.ticket else { return };
+        let Replies { reply, is_exec, mut reads, .. } = replies;
         match elements(reply).filter(|_| is_exec) {
             Some(replies) => {
-                for (number, reply) in (ticket.number.wrapping_add(1)..).zip(replies) {
-                    stamp.receipt.add(Ticket { number, ..ticket }, reply);
+                for (position, reply) in replies.enumerate() {
+                    let number = ticket.number.wrapping_add(1 + position as u64);
+                    stamp.receipt.add(Ticket { number, ..ticket }, reply, reads.remove(&position));
                 }
             }
-            None => stamp.receipt.add(ticket, reply),
+            None => stamp.receipt.add(ticket, reply, None),
         }
-        self.add_receipt(effects, slot, &mut stamp.receipt);
+        self.add_receipt(record, &mut stamp.receipt);
         stamp.is_recorded = true;
     }
 
-    fn add_receipt(&mut self, effects: &mut EffectSink, slot: SlotId, receipt: &mut Receipt) {
-        effects.push_receipt(slot, &receipt.0);
-        self.remember(slot, &receipt.0);
-        receipt.0.clear();
+    fn add_receipt(&mut self, record: NextRecord<'_>, receipt: &mut Receipt) {
+        let NextRecord { effects, slot, takes_references } = record;
+        if !receipt.long_replies.is_empty() {
+            receipt.put_long_replies(|read| takes_references && read.outlives(effects, slot));
+        }
+        effects.push_receipt(slot, &receipt.bytes);
+        self.remember(slot, &receipt.bytes);
+        receipt.bytes.clear();
     }
 }
 

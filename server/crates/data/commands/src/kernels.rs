@@ -12,7 +12,7 @@ fn vectorized<R>(kernel: impl FnOnce() -> R) -> R {
 }
 
 /// The number of set bits.
-pub(super) fn count_ones(bytes: &[u8]) -> u64 {
+pub(crate) fn count_ones(bytes: &[u8]) -> u64 {
     let (words, rest) = bytes.as_chunks();
     let in_rest: u32 = rest.iter().map(|byte| byte.count_ones()).sum();
     vectorized(
@@ -28,7 +28,7 @@ pub(super) fn count_ones(bytes: &[u8]) -> u64 {
 }
 
 /// The position of the first byte that is not `skipped`.
-pub(super) fn find_other(bytes: &[u8], skipped: u8) -> Option<usize> {
+pub(crate) fn find_other(bytes: &[u8], skipped: u8) -> Option<usize> {
     let start = vectorized(
         #[inline(always)]
         || {
@@ -46,7 +46,7 @@ pub(super) fn find_other(bytes: &[u8], skipped: u8) -> Option<usize> {
 }
 
 /// Replaces each byte of `target` with the `operation` of it and its counterpart, as far as both reach.
-pub(super) fn combine(target: &mut [u8], source: &[u8], operation: impl Fn(u8, u8) -> u8) {
+pub(crate) fn combine(target: &mut [u8], source: &[u8], operation: impl Fn(u8, u8) -> u8) {
     vectorized(
         #[inline(always)]
         || {
@@ -58,7 +58,7 @@ pub(super) fn combine(target: &mut [u8], source: &[u8], operation: impl Fn(u8, u
 }
 
 /// Flips all bits.
-pub(super) fn invert(bytes: &mut [u8]) {
+pub(crate) fn invert(bytes: &mut [u8]) {
     vectorized(
         #[inline(always)]
         || {
@@ -70,7 +70,7 @@ pub(super) fn invert(bytes: &mut [u8]) {
 }
 
 /// Sets the bits of `source` in `once`, and in `several` if `once` has them already.
-pub(super) fn accumulate(once: &mut [u8], several: &mut [u8], source: &[u8]) {
+pub(crate) fn accumulate(once: &mut [u8], several: &mut [u8], source: &[u8]) {
     vectorized(
         #[inline(always)]
         || {
@@ -83,7 +83,7 @@ pub(super) fn accumulate(once: &mut [u8], several: &mut [u8], source: &[u8]) {
 }
 
 /// Raises each value to its counterpart in `packed`, which has 6 bits for each from the lowest bit on. Returns the highest value.
-pub(super) fn raise_to_packed(values: &mut [u8], packed: &[u8]) -> u8 {
+pub(crate) fn raise_to_packed(values: &mut [u8], packed: &[u8]) -> u8 {
     const BLOCK: usize = 1024;
     vectorized(
         #[inline(always)]
@@ -105,7 +105,7 @@ pub(super) fn raise_to_packed(values: &mut [u8], packed: &[u8]) -> u8 {
 }
 
 /// Packs values of 6 bits, as [`raise_to_packed`] reads them.
-pub(super) fn pack(values: &[u8], packed: &mut [u8]) {
+pub(crate) fn pack(values: &[u8], packed: &mut [u8]) {
     vectorized(
         #[inline(always)]
         || {
@@ -117,7 +117,7 @@ pub(super) fn pack(values: &[u8], packed: &mut [u8]) {
 }
 
 /// How often each value occurs. All must be below `N`. The time grows with the values.
-pub(super) fn histogram<const N: usize>(values: &[u8]) -> [u32; N] {
+pub(crate) fn histogram<const N: usize>(values: &[u8]) -> [u32; N] {
     Arch::new().dispatch(Histogram(values))
 }
 

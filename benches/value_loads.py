@@ -1,4 +1,4 @@
-"""What `benches/commands` measures on values of a given size in bytes: text that compresses, in several keys that are used in turn."""
+"""What `benches/commands` measures on values of a given size: text that compresses, in keys that are used in turn."""
 
 import json
 from collections.abc import Iterator

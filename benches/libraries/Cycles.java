@@ -2,7 +2,7 @@ import carousel.coordination.Coordinator;
 import carousel.coordination.Watch;
 import java.util.Arrays;
 
-/** The Java library's part of benches/libraries/run. */
+/** The Java library's part of benches/libraries/measure. */
 final class Cycles {
     private Cycles() {
     }

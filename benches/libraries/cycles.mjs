@@ -1,4 +1,4 @@
-// The Node.js library's part of benches/libraries/run.
+// The Node.js library's part of benches/libraries/measure.
 
 import { createRequire } from "node:module";
 

@@ -1,4 +1,4 @@
-"""The Python library's part of benches/libraries/run."""
+"""The Python library's part of benches/libraries/measure."""
 
 import statistics
 import sys
@@ -6,8 +6,9 @@ import time
 from collections.abc import Callable
 from contextlib import ExitStack
 
-from carousel_coordination import Coordinator
 from redis import Redis
+
+from carousel_coordination import Coordinator
 
 
 def median_us(cycles: int, cycle: Callable[[int], None]) -> float:

@@ -1,4 +1,4 @@
-//! Times a lock and a watch, for `benches/libraries/run`. Start `cluster-admin playground`, and run:
+//! Times a lock and a watch, for `benches/libraries/measure`. Start `cluster-admin playground`, and run:
 //!
 //!     cargo run --release -p carousel-client --example cycles -- PORT OTHER_LOCKS VALUE_BYTES CYCLES
 
@@ -25,7 +25,8 @@ async fn main() -> Result {
     let numbers: Vec<usize> =
         std::env::args().skip(1).map(|word| word.parse()).collect::<std::result::Result<_, _>>()?;
     let [port, held_locks, value_bytes, cycles] = numbers[..] else { return Err("give four numbers".into()) };
-    let client = ClusterClient::connect(vec![format!("127.0.0.1:{port}").parse()?], Options::default()).await?;
+    let client =
+        ClusterClient::connect(vec![format!("127.0.0.1:{port}").parse()?], Options::default()).await?;
     let session = Session::new(&client);
     let mut held = Vec::new();
     for number in 0..held_locks {

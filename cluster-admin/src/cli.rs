@@ -1,9 +1,9 @@
 //! The command line as clap reads it.
 
-use carousel_client::Address;
 use clap::{Parser, Subcommand};
 
 use crate::connect::access::AccessArgs;
+use crate::connect::ask::Nodes;
 use crate::data::backup::create::BackupArgs;
 use crate::data::backup::export::ExportArgs;
 use crate::data::import::ImportArgs;
@@ -77,7 +77,7 @@ fn help_template() -> String {
     after_help = AFTER_HELP
 )]
 pub struct Cli {
-    /// Any member of the cluster: its address, a redis:// or rediss:// URL, or the path of its Unix socket
+    /// Any member of the cluster: its address, a redis:// or rediss:// URL, or the path of its Unix socket. Further addresses after commas are tried in turn
     #[arg(
         long,
         global = true,
@@ -87,7 +87,7 @@ pub struct Cli {
         hide_env_values = true,
         default_value = "127.0.0.1:6379"
     )]
-    pub node: Address,
+    pub node: Nodes,
 
     /// Password. Prefer the environment variable CAROUSEL_PASSWORD, because other users can see arguments
     #[arg(long, global = true, display_order = 101, value_name = "PASSWORD")]
@@ -292,15 +292,19 @@ The cluster keeps serving. Established connections stay open, so restart the nod
     /// Copy a dump file, or a running Redis or Valkey, into the cluster
     Import(Box<ImportArgs>),
 
-    /// Copy all keys and function libraries of a running cluster or lone node into a directory
+    /// Copy all keys and function libraries of a running cluster or lone node into a directory or a bucket
     #[command(after_help = "\
 Examples:
   cluster-admin --node 10.0.0.1:6379 backup /var/backups/carousel/monday
   cluster-admin --node 10.0.0.1:6379 backup backups/tuesday --max-bandwidth 50mb --json
+  cluster-admin --node 10.0.0.1:6379,10.0.0.2:6379 backup s3://bucket/shop --keep 14d --encrypt-to age1ql3z...
 
 The cluster keeps serving. All slots are saved as of one moment, and the backup has every write that was
 acknowledged before it began. Locks, sessions and ephemeral keys are not saved.")]
     Backup(BackupArgs),
+
+    /// List the backups of a repository, and the times that its archive covers
+    Backups(crate::data::catalogue::BackupsArgs),
 
     /// Load a backup, or a moment of an archive, into a lone node or a cluster of any size
     #[command(after_help = "\
@@ -309,12 +313,13 @@ Examples:
   cluster-admin --node 10.0.1.1:6379 restore backups/monday --replace      delete the target's data first
   cluster-admin restore --check backups/monday                            only check the files
   cluster-admin --node 10.0.1.1:6379 restore archive --to '10m ago'        a moment of an archive
+  cluster-admin --node 10.0.1.1:6379 restore s3://bucket/shop/latest --identity key.txt
 
 The whole backup is checked before anything is written. Keep applications away from the target until the
 command has finished. Exits with 3 if the target has refused some keys.")]
     Restore(RestoreArgs),
 
-    /// Record every change in a directory until stopped, so that any second can be restored
+    /// Record every change in a directory or a bucket until stopped, so that any second can be restored
     Archive(crate::data::archive::ArchiveArgs),
 
     /// Keep this cluster at a recent moment of another, or promote it
@@ -377,9 +382,9 @@ pub mod tests {
     #[test]
     fn the_node_may_be_named_before_or_after_the_command() {
         for line in ["cluster-admin --node h:7000 status", "cluster-admin status --node h:7000"] {
-            assert_eq!(parse(line).unwrap().node.as_str(), "h:7000");
+            assert_eq!(parse(line).unwrap().node.first.as_str(), "h:7000");
         }
-        assert_eq!(parse("cluster-admin status").unwrap().node.as_str(), "127.0.0.1:6379");
+        assert_eq!(parse("cluster-admin status").unwrap().node.first.as_str(), "127.0.0.1:6379");
     }
 
     #[test]
@@ -406,7 +411,7 @@ pub mod tests {
     #[test]
     fn what_follows_the_name_of_a_servers_command_is_not_read_as_options() {
         let cli = parse("cluster-admin cli --raw --node h:7000 SET k -1 --node --raw").unwrap();
-        assert_eq!(cli.node.as_str(), "h:7000");
+        assert_eq!(cli.node.first.as_str(), "h:7000");
         let Command::Cli(args) = cli.command else { panic!("{:?}", cli.command) };
         assert_eq!(args.words, ["SET", "k", "-1", "--node", "--raw"]);
         let Command::Cli(args) = parse("cluster-admin cli help").unwrap().command else { panic!() };

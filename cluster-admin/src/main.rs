@@ -106,9 +106,11 @@ fn main() -> ExitCode {
 }
 
 async fn run(cli: Cli) -> anyhow::Result<Verdict> {
-    let password = cli.password.or_else(|| cli.node.password().map(String::from));
+    let password = cli.password.or_else(|| cli.node.first.password().map(String::from));
     let password = password.or_else(|| std::env::var("CAROUSEL_PASSWORD").ok());
-    let target = Target::new(cli.access.apply(cli.node, "--key-password")?, password);
+    let mut target = Target::new(cli.access.apply(cli.node.first, "--key-password")?, password);
+    target.set_fallbacks(cli.node.others);
+    let target = target.first_that_answers().await;
     let target = match cli.command {
         // An operator needs these in the middle of an upgrade from too old a version.
         Command::Status(_) | Command::Cli(_) => target,
@@ -139,6 +141,7 @@ async fn run(cli: Cli) -> anyhow::Result<Verdict> {
         Command::Database(args) => manage::database::run(&target, &args).await,
         Command::Import(args) => Box::pin(data::import::run(&target, &args)).await,
         Command::Backup(args) => Box::pin(data::backup::create::run(&target, &args)).await,
+        Command::Backups(args) => data::catalogue::run(&args),
         Command::Restore(args) => Box::pin(data::restore::run(&target, &args)).await,
         Command::Export(args) => Box::pin(data::backup::export::run(&target, &args)).await,
         Command::Archive(args) => Box::pin(data::archive::run(&target, &args)).await,
@@ -165,8 +168,19 @@ fn failed(error: &anyhow::Error) -> ExitCode {
 /// Something could not be written to standard output, and that was said.
 static IS_OUTPUT_LOST: AtomicBool = AtomicBool::new(false);
 
+/// Standard output carries data, such as a dump.
+static IS_OUTPUT_DATA: AtomicBool = AtomicBool::new(false);
+
+/// From now on, [`say`] writes to standard error.
+pub(crate) fn leave_output_to_data() {
+    IS_OUTPUT_DATA.store(true, Ordering::Relaxed);
+}
+
 /// Writes a line to standard output.
 pub(crate) fn say(text: impl AsRef<str>) {
+    if IS_OUTPUT_DATA.load(Ordering::Relaxed) {
+        return note(text);
+    }
     let _ = show(format!("{}\n", text.as_ref()).as_bytes());
 }
 

@@ -165,6 +165,14 @@ groups:
           summary: "The last moment of the archive of {{ $labels.job }} is {{ $value | humanizeDuration }} old."
           description: Times after it cannot be restored. Check 'cluster-admin archive', its disk, and whether slots are down.
 
+      - alert: CarouselBackupStale
+        # For one backup a day. Change the 26 hours to suit your schedule.
+        expr: time() - max by (job) (max_over_time(carousel_backup_moment_timestamp_seconds[7d]) > 0) > 26 * 3600
+        labels: {severity: warning}
+        annotations:
+          summary: "The last backup of {{ $labels.job }} is {{ $value | humanizeDuration }} old."
+          description: Check the output of the job that runs 'cluster-admin backup', and its bucket or disk.
+
       - alert: CarouselStandbyStale
         expr: time() - max by (job) (max_over_time(carousel_standby_moment_timestamp_seconds[7d]) > 0) > 60
         labels: {severity: warning}

@@ -236,6 +236,21 @@ pub struct HealthReport {
     /// What an acknowledged write survives. Absent while a member may run version 0.6.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub durability: Option<Durability>,
+    /// The moment of the last backup that was reported to the nodes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_backup: Option<StoredMoment>,
+    /// The last moment that an archive has reported as stored.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_archived: Option<StoredMoment>,
+}
+
+/// Part of [`HealthReport`]: a moment that can be restored.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct StoredMoment {
+    /// Its time.
+    pub unix_ms: u64,
+    /// By the clock of the node that answers.
+    pub age_ms: u64,
 }
 
 /// Part of [`HealthReport`]: what an acknowledged write survives, by the weakest settings of the nodes that answer.
@@ -329,6 +344,8 @@ impl From<StatusReport> for HealthReport {
             compression_pending_keys: 0,
             local_reads: BTreeMap::new(),
             durability: None,
+            last_backup: None,
+            last_archived: None,
         }
     }
 }

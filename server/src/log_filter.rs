@@ -4,10 +4,11 @@ use carousel_settings::LogLevel;
 use tracing::level_filters::LevelFilter;
 use tracing_subscriber::EnvFilter;
 
-/// The filter of a level.
+/// The filter of a level. Only `nothing` turns the audit log off.
 pub fn of_level(level: LogLevel) -> String {
+    let audit = if level == LogLevel::Warning { ",audit=info" } else { "" };
     // What the Raft library says about itself is for its own developers.
-    format!("{},openraft=off", level.tracing_filter())
+    format!("{},openraft=off{audit}", level.tracing_filter())
 }
 
 /// The filter that a text asks for: a level, also in the words of `loglevel`, or `module=level` and the like, with commas between.

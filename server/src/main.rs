@@ -15,9 +15,10 @@ use carousel_control::refusal::exit_code;
 use carousel_server::boot::DirChoice;
 use carousel_server::log_file::LogFile;
 use carousel_server::{boot, log_filter, platform};
-use carousel_settings::{Invocation, Loaded, LogLevel, Settings, help, version};
+use carousel_settings::{Invocation, Loaded, LogFormat, LogLevel, Settings, help, version};
 use carousel_wal::storage::read_fault::report_read_faults;
 use tracing_subscriber::EnvFilter;
+use tracing_subscriber::prelude::*;
 
 /// How long the process waits at its end for log lines to be written.
 const LAST_LINES_WAIT: Duration = Duration::from_secs(1);
@@ -142,17 +143,18 @@ fn start_logging(settings: &Settings, output: LogOutput) -> Box<dyn Fn(LogLevel)
     };
     let filter = chosen.clone().unwrap_or_else(|| log_filter::of_level(settings.loglevel));
     let is_watched = settings.logfile.is_empty() && std::io::IsTerminal::is_terminal(&std::io::stdout());
-    let builder = tracing_subscriber::fmt()
+    let lines = tracing_subscriber::fmt::layer()
         .with_target(false)
         // Where a line of the log cannot be written, one more about that cannot be either, and would end the process.
         .log_internal_errors(false)
+        .with_writer(move || output.clone());
+    let lines = match settings.log_format {
+        LogFormat::Json => lines.with_ansi(false).json().flatten_event(true).boxed(),
         // Colours are for people who watch, not for files and journals.
-        .with_ansi(is_watched)
-        .with_writer(move || output.clone())
-        .with_env_filter(filter)
-        .with_filter_reloading();
-    let handle = builder.reload_handle();
-    builder.init();
+        LogFormat::Legacy | LogFormat::Logfmt => lines.with_ansi(is_watched).boxed(),
+    };
+    let (filter, handle) = tracing_subscriber::reload::Layer::new(EnvFilter::new(filter));
+    tracing_subscriber::registry().with(filter).with(lines).init();
     if let Some(wrong) = wrong {
         tracing::warn!("CAROUSEL_LOG is ignored, so loglevel applies: {wrong}");
     }

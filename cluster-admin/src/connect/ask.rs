@@ -12,11 +12,39 @@ use super::access::tls_hint;
 use super::code::Code;
 use super::version::{VersionCheck, requirement};
 
+/// The value of `--node`.
+#[derive(Debug, Clone)]
+pub struct Nodes {
+    /// The one that is tried first.
+    pub first: Address,
+    /// Those after it.
+    pub others: Vec<Address>,
+}
+
+impl std::str::FromStr for Nodes {
+    type Err = <Address as std::str::FromStr>::Err;
+
+    /// A password or a path may have commas too. So only commas before plain addresses separate, and only those behind a login.
+    fn from_str(mut text: &str) -> Result<Self, Self::Err> {
+        let mut others = Vec::new();
+        while let Some((front, last)) = text.rsplit_once(',')
+            && !last.contains(['@', '/'])
+            && let Ok(address) = last.trim().parse()
+        {
+            others.insert(0, address);
+            text = front.trim_end();
+        }
+        Ok(Self { first: text.parse()?, others })
+    }
+}
+
 /// The node that the user named, and what it takes to talk to it.
 #[derive(Debug, Clone)]
 pub struct Target {
     /// `--node`, with the TLS options and the user.
     pub node: Address,
+    /// The other addresses of `--node`.
+    fallbacks: Vec<Address>,
     /// `--password`.
     pub password: Option<String>,
     /// How long a node may take to accept a connection and its login.
@@ -30,6 +58,7 @@ impl Target {
     pub fn new(node: Address, password: Option<String>) -> Self {
         Self {
             node,
+            fallbacks: Vec::new(),
             password,
             connect_timeout: ConnectOptions::default().connect_timeout,
             version_check: None,
@@ -39,6 +68,29 @@ impl Target {
     /// The same target, to which [`Self::connect`] fails if the node is too old for this program.
     pub fn with_version_check(self) -> Self {
         Self { version_check: Some(Arc::default()), ..self }
+    }
+
+    /// Gives [`Self::first_that_answers`] further nodes.
+    pub fn set_fallbacks(&mut self, fallbacks: Vec<Address>) {
+        self.fallbacks = fallbacks;
+    }
+
+    /// The first of the named nodes that accepts the login and is not loading its data. If none does, the first one.
+    pub async fn first_that_answers(&self) -> Self {
+        if self.fallbacks.is_empty() {
+            return self.clone();
+        }
+        let all = || std::iter::once(&self.node).chain(&self.fallbacks).cloned();
+        for node in all() {
+            let target = Self { fallbacks: all().collect(), ..self.at(node) };
+            let ping = async { target.connect().await.ok()?.request(&[b"PING"]).await.ok() };
+            if let Ok(Some(reply)) = tokio::time::timeout(self.connect_timeout, ping).await
+                && reply.as_error().is_none_or(|text| Code::of(text) != Code::Loading)
+            {
+                return target;
+            }
+        }
+        self.clone()
     }
 
     /// The same target with another [`Self::connect_timeout`].
@@ -209,6 +261,22 @@ mod tests {
         let target = Target::new(server.address().clone(), None);
         let result = target.carousel::<Plan>(&["REBALANCE"], Duration::from_secs(5)).await;
         format!("{:#}", result.unwrap_err()).replace(server.address().as_str(), "NODE")
+    }
+
+    #[test]
+    fn commas_separate_addresses_but_not_the_parts_of_a_password() {
+        for (text, password, others) in [
+            ("a:1", None, 0),
+            ("a:1, b:2,c:3", None, 2),
+            ("redis://:x,y:2@a:1", Some("x,y:2"), 0),
+            ("redis://:x,y:2@a:1,b:2", Some("x,y:2"), 1),
+        ] {
+            let nodes: Nodes = text.parse().unwrap();
+            assert_eq!(
+                (nodes.first.as_str(), nodes.first.password(), nodes.others.len()),
+                ("a:1", password, others)
+            );
+        }
     }
 
     #[tokio::test]

@@ -17,8 +17,8 @@ use clap::Args;
 use serde::Serialize;
 
 use crate::connect::ask::Target;
-use crate::data::backup::partial::Partial;
 use crate::data::stall::Stall;
+use crate::data::storage::partial::Partial;
 use crate::signal::until_stopped;
 use crate::{Verdict, show};
 

@@ -26,5 +26,6 @@ pub mod recover_config;
 pub mod ring;
 pub mod secret;
 pub mod status;
+mod stored_moments;
 pub mod top;
 pub mod wait;

@@ -176,6 +176,7 @@ fn show(
         lines.push(format!("compressing the existing data: about {keys} left in all copies"));
     }
     lines.extend(super::local_reads::status_lines(health));
+    lines.extend(super::stored_moments::lines(health));
     if let Some(progress) = &status.rebalance {
         lines.push(format!(
             "rebalance running: {} of {} slots done, {} and {} sent",

@@ -96,12 +96,49 @@ serviceMonitor:
   interval: 30s
   labels: {}
 
-# Each backup is a new directory on the claim. Old ones are not deleted.
+# A repository in a bucket, for the backups and the archive.
+bucket:
+  # Such as s3://bucket/shop.
+  url: ""
+  # A Secret whose keys become environment variables, such as AWS_ACCESS_KEY_ID.
+  existingSecret: ""
+  # A ServiceAccount with a role for the bucket, in place of keys.
+  serviceAccount: ""
+  # Public keys of age.
+  encryptTo: []
+
+# Backups go to the bucket. Without one, each is a new directory on the claim, and old ones are not deleted.
 backup:
   enabled: false
   schedule: "0 3 * * *"
+  # In a bucket, older backups are deleted.
+  keep: 14d
   # A PersistentVolumeClaim. It is not part of the release, so that the backups outlive it.
   existingClaim: ""
+
+# Records every change in the bucket.
+archive:
+  enabled: false
+  keep: 7d
+  # The numbers of databases that it does not store.
+  leaveOut: []
+
+# Fills a new release. It uses the keys or the role of `bucket`, and refuses a cluster that has keys.
+restore:
+  # Such as s3://bucket/old-shop/latest.
+  from: ""
+  # A time, such as 2027-03-01T14:05:00Z.
+  to: ""
+  # A Secret whose key `identity` has the secret key of age.
+  identitySecret: ""
+  # Further options, such as --users and --settings.
+  options: []
+
+# Only the release's nodes may reach the peer port.
+networkPolicy:
+  enabled: true
+  # The `from` of a NetworkPolicy, for all other ports. Empty admits everyone.
+  clients: []
 
 # For the pods other than nodes: the reconciler, the updater, the Jobs and the backups.
 adminResources:

@@ -101,6 +101,8 @@ impl Connection {
             Err(refusal) if self.may_wait(&refusal) => Pause::Parked,
             Err(refusal) => {
                 self.refuse(entry, refusal);
+                let command = CommandRef { spec, argv, database: self.session.database };
+                self.observer.audit(&self.handle, command, &self.batch.out[start..]);
                 return self.go_on_unless_closing();
             }
         };

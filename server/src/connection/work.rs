@@ -135,7 +135,9 @@ impl Connection {
                 self.replied(waits, writes, 0);
             }
             Err(Failure::Refused(refusal)) => {
-                self.refuse(command.entry(), if is_exec { refusal_of_exec(refusal) } else { refusal })
+                let start = self.batch.out.len();
+                self.refuse(command.entry(), if is_exec { refusal_of_exec(refusal) } else { refusal });
+                self.observer.audit(&handle, command.borrowed(), &self.batch.out[start..]);
             }
             Err(Failure::Stopped) => self.session.closing = true,
         }

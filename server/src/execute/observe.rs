@@ -1,4 +1,4 @@
-//! Everything that observes commands: the statistics, the slow log, the latency monitor, `MONITOR`, client tracking and the ACL log.
+//! Everything that observes commands: the statistics, the slow log, the latency monitor, `MONITOR`, client tracking, the ACL log and the audit log.
 //!
 //! They belong to the client's node. Another node that executes its request collects a [`Report`] instead, which that node replays. So
 //! does a transaction across nodes, because only one of its attempts counts.
@@ -7,7 +7,7 @@ use carousel_shard::command::CommandRef;
 use std::sync::Arc;
 
 use carousel_acl::Account;
-use carousel_admin::monitor_line;
+use carousel_admin::{audit, monitor_line};
 use carousel_node::clients::session::Session;
 use carousel_node::clients::{RequestTracker, TrackingHandle};
 use carousel_node::limits;
@@ -164,10 +164,14 @@ impl Observer {
     pub(crate) fn count(
         &self,
         handle: &ShardHandle,
-        CommandRef { spec, argv, .. }: CommandRef<'_>,
+        command: CommandRef<'_>,
         reply: &[u8],
         spent_ns: Option<u64>,
     ) {
+        let CommandRef { spec, argv, .. } = command;
+        if audit::may_be_audited(spec) {
+            self.audit(handle, command, reply);
+        }
         let entry = spec.entry_for(argv);
         if let Some(reporting) = &self.reporting {
             reporting.report.lock().count(entry, spent_ns.unwrap_or(0));
@@ -183,6 +187,25 @@ impl Observer {
         if let Some(ns) = spent_ns {
             self.check_time(handle, spec, argv, ns);
         }
+    }
+
+    /// Logs a command with its outcome, if the audit log wants it. A stranger without a login cannot fill that log.
+    #[cold]
+    pub(crate) fn audit(
+        &self,
+        handle: &ShardHandle,
+        CommandRef { spec, argv, database }: CommandRef<'_>,
+        reply: &[u8],
+    ) {
+        let Some(command) = audit::command_text(spec, argv).filter(|_| !reply.starts_with(b"-NOAUTH")) else {
+            return;
+        };
+        let event = Event::Audited { command, database: database.get(), outcome: audit::outcome_of(reply) };
+        // The client's node may be too old for the event. This one then logs it, without the client.
+        if self.reporting.is_some() && handle.is_in_cluster() && !handle.node.map().state.is_upgraded() {
+            return Self::default().note(handle, event);
+        }
+        self.note(handle, event);
     }
 
     /// So many calls of a command have taken this long each.
@@ -323,6 +346,11 @@ impl Observer {
                 {
                     node.log_denial(account, denial, carousel_acl::Context::Script, self.client, now);
                 }
+            }
+            Event::Audited { command, database, outcome } => {
+                let account = node.clients.get(self.client).and_then(|client| client.account());
+                let user = account.as_ref().map_or("", |account| &account.name);
+                tracing::info!(target: "audit", user, address = address(), database, command, outcome, "audit");
             }
             Event::Read(..) => {}
         }

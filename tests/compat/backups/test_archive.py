@@ -71,14 +71,20 @@ def test_an_archive_that_is_killed_ten_times_loses_nothing_and_names_damage(tmp_
     segment = archive / "0000000001.segment"
     whole = segment.read_bytes()
     middle = len(whole) // 2
-    for content in (whole[:middle], whole[:middle] + bytes([whole[middle] ^ 1]) + whole[middle + 1 :]):
-        segment.write_bytes(content)
-        found = report(source, "restore", "--check", archive, code=3)
-        assert len(found["faults"]) == 1 and str(segment) in found["faults"][0]
-        assert str(segment) in refusal(source, "restore", archive, "--replace")
-        last = found["covered"][-1]
-        admin(source, "restore", archive, "--replace", "--to", last["to"])
-        load.check(source, last["to_ms"] / 1000 - 2, last["to_ms"] / 1000)
+    segment.write_bytes(whole[:middle])
+    found = report(source, "restore", "--check", archive)
+    assert not found["faults"] and f"{segment} ends early" in found["notes"][0]
+    assert "ends early" in admin(source, "restore", archive, "--replace")
+    load.check(source, found["covered"][-1]["to_ms"] / 1000 - 2)
+
+    at = whole.index(b"account:", middle)
+    segment.write_bytes(whole[:at] + b"A" + whole[at + 1 :])
+    found = report(source, "restore", "--check", archive, code=3)
+    assert len(found["faults"]) == 1 and str(segment) in found["faults"][0]
+    assert str(segment) in refusal(source, "restore", archive, "--replace")
+    last = found["covered"][-1]
+    admin(source, "restore", archive, "--replace", "--to", last["to"])
+    load.check(source, last["to_ms"] / 1000 - 2, last["to_ms"] / 1000)
 
 
 def test_an_archive_prunes_and_goes_on_after_a_restart_of_its_source_and_a_full_disk(tmp_path):

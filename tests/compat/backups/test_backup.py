@@ -20,6 +20,7 @@ from harness import admin, eventually
 
 MANUAL = Path(__file__).parents[3] / "docs/operate/backup.md"
 LIBRARY = "#!lua name=greetings\nredis.register_function('hello', function() return 'hello' end)"
+DATA = "data.rdb.zst"
 DEBUG = ["--enable-debug-command", "local"]
 
 pytestmark = pytest.mark.usefixtures("stop_servers")
@@ -318,23 +319,18 @@ def test_a_bad_backup_or_target_is_refused_before_anything_is_written(tmp_path):
     admin(source, "backup", good)
     target = lone(tmp_path, "--databases", "4")
     call(target, "SET", "precious", 1)
-    data, manifest = (good / "data.rdb").read_bytes(), (good / "manifest.json").read_bytes()
-    middle, last = len(data) // 2, len(data) - 1
-
-    def flipped(content, at):
-        return content[:at] + bytes([content[at] ^ 1]) + content[at + 1 :]
-
+    data, manifest = (good / DATA).read_bytes(), (good / "manifest.json").read_bytes()
+    middle = len(data) // 2
+    flipped = data[:middle] + bytes([data[middle] ^ 1]) + data[middle + 1 :]
     for name, content, expected in [
-        ("data.rdb", data[:middle], f"data.rdb is truncated: it ends at offset {middle}"),
-        ("data.rdb", data + b"x", f"data.rdb is damaged: it should end at offset {len(data)}"),
-        ("data.rdb", flipped(data, middle), "data.rdb: at offset "),
-        ("data.rdb", flipped(data, last), "data.rdb: at offset "),
-        ("data.rdb", data[:-8] + bytes(8), "data.rdb is damaged or from another backup"),
-        ("data.rdb", None, "cannot read .*data.rdb"),
-        ("coordination.rdb", flipped((good / "coordination.rdb").read_bytes(), 0), "coordination.rdb: .*not an RDB"),
+        (DATA, data[:middle], f"{DATA} is truncated: it ends at offset {middle}"),
+        (DATA, data + b"x", f"{DATA} is damaged: it should end at offset {len(data)}"),
+        (DATA, flipped, f"{DATA} is damaged or from another backup"),
+        (DATA, None, f"cannot read .*{DATA}"),
+        ("definitions.json.zst", b"", "definitions.json.zst is truncated"),
         ("manifest.json", None, "no manifest.json: .* did not finish"),
         ("manifest.json", manifest[:100], "manifest.json is damaged: .* line"),
-        ("manifest.json", b'{"format": "carousel-backup", "version": 2}', "version 2, .* newer cluster-admin"),
+        ("manifest.json", b'{"format": "carousel-backup", "version": 3}', "version 3, .* newer cluster-admin"),
         ("manifest.json", manifest.replace(b'"keys": ', b'"keys": 1'), "it lists .* keys"),
         ("manifest.json", manifest, "every node needs `databases 10`"),
     ]:
@@ -345,13 +341,13 @@ def test_a_bad_backup_or_target_is_refused_before_anything_is_written(tmp_path):
             (bad / name).write_bytes(content)
         assert re.search(f"{expected}.*Nothing was written", fault_of(start_admin(target, "restore", bad, "--replace")))
     assert re.search("not empty.*--replace", fault_of(start_admin(target, "restore", good)))
-    assert "import --rdb" in fault_of(start_admin(target, "restore", good / "data.rdb"))
+    assert "import --rdb" in fault_of(start_admin(target, "restore", good / DATA))
     assert call(target, "KEYS", "*") == [b"precious"] and call(target, "FUNCTION", "LIST") == []
 
     assert "already holds a backup" in fault_of(start_admin(source, "backup", good))
     assert "is not empty" in fault_of(start_admin(source, "backup", source.directory))
     assert "not a regular file" in fault_of(start_admin(source, "export", "--rdb", good))
-    assert (good / "data.rdb").read_bytes() == data
+    assert (good / DATA).read_bytes() == data
     call(source, "ACL", "SETUSER", "app", "on", ">secret", "~*", "+@all", "-@admin")
     assert "NOPERM" in fault_of(start_admin(source, "--user", "app", "--password", "secret", "backup", tmp_path / "b"))
 
@@ -391,7 +387,7 @@ def test_an_interrupted_backup_or_export_is_not_complete_and_destroys_nothing(tm
             assert process.wait(timeout=60) == (1 if how == signal.SIGINT else -how)
         if how == signal.SIGINT:
             assert files() == ["dump.rdb"]
-    assert files() == ["b/data.rdb.partial", "dump.rdb", "dump.rdb.partial"]
+    assert files() == ["b/manifest.json.partial", "dump.rdb", "dump.rdb.partial"]
     assert "did not finish" in fault_of(start_admin(source, "restore", "--check", out / "b"))
     assert report_of(start_admin(source, *commands[0], "--json"))["keys"] == 10_000
 
@@ -399,7 +395,8 @@ def test_an_interrupted_backup_or_export_is_not_complete_and_destroys_nothing(tm
     source.kill()
     export.send_signal(signal.SIGCONT)
     assert re.search(f"dump.rdb was not written: cannot read slot .*{source.address}", fault_of(export))
-    assert files() == ["b/coordination.rdb", "b/data.rdb", "b/manifest.json", "b/users.acl", "dump.rdb"]
+    sealed = [f"b/{name}.zst" for name in ("coordination.rdb", "data.rdb", "definitions.json", "users.acl")]
+    assert files() == sorted([*sealed, "b/manifest.json", "dump.rdb"])
     assert (out / "dump.rdb").read_bytes() == b"an earlier export"
 
 

@@ -111,8 +111,9 @@ def test_replace_revokes_all_sessions_and_loads_when_their_ttl_has_passed(tmp_pa
     backup = tmp_path / "backup"
     assert ask(node.port, "SET", "a", "stored") == "OK"
     admin(node, "backup", backup)
+    admin(node, "export", "--rdb", tmp_path / "dump.rdb")
     with Client(node.port) as client:
-        for command in ["restore", backup], ["import", "--rdb", backup / "data.rdb"]:
+        for command in ["restore", backup], ["import", "--rdb", tmp_path / "dump.rdb"]:
             assert client.call("DEL", "a") == 1
             began = time.monotonic()
             session = Lock(client, "a", SHORT_TTL_MS).holder

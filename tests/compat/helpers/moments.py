@@ -136,3 +136,10 @@ def refusal(node, *arguments):
     status, out, err = run(node, *arguments)
     assert status in (1, 2), out + err
     return err
+
+
+def last_archived(node):
+    """What `status` says of the archive. It fails until that has reported a moment."""
+    status = report(node, "status")
+    assert "last_archived" in status
+    return status["last_archived"]

@@ -67,7 +67,7 @@ TABLE = {
         "damaged in a pipe": ("- < {files}/damaged.rdb", "checksum"),
         "an empty pipe": ("- < /dev/null", "empty|truncated"),
         "of another kind": ("{files}/backup/manifest.json", "not an RDB"),
-        "no permission to write": ("{files}/backup/data.rdb --user no-restore --password any", "NOPERM"),
+        "no permission to write": ("{files}/export.rdb --user no-restore --password any", "NOPERM"),
     },
     "import --replace --aof": FILES
     | {
@@ -79,7 +79,7 @@ TABLE = {
     | {
         "damaged": ("{files}/damaged-backup", "damaged"),
         "incomplete": ("{files}/incomplete-backup", "cannot read"),
-        "of another kind": ("{files}/backup/data.rdb", "is a file"),
+        "of another kind": ("{files}/export.rdb", "is a file"),
         "a backup for an archive": ("{files}/backup --to '1m ago'", "is a backup"),
         "a damaged archive": ("{files}/damaged-archive", "damaged"),
         "a time before the archive": ("{files}/archive --to '1d ago'", "begins at"),
@@ -98,14 +98,16 @@ def damage(path):
 
 def make_files(files, carousel):
     harness.admin(carousel, "backup", files / "backup")
+    harness.admin(carousel, "export", "--rdb", files / "export.rdb")
     with moments.Program(files, carousel, "archive", files / "archive") as archive:
         archive.says("archiving").stop()
-    for name in ("backup", "archive"):
-        for path in shutil.copytree(files / name, files / f"damaged-{name}").iterdir():
-            damage(path)
-    (shutil.copytree(files / "backup", files / "incomplete-backup") / "coordination.rdb").unlink()
-    damage(shutil.copy(files / "backup/data.rdb", files / "damaged.rdb"))
-    (files / "truncated.rdb").write_bytes((files / "backup/data.rdb").read_bytes()[:-100])
+    for path in shutil.copytree(files / "archive", files / "damaged-archive").iterdir():
+        damage(path)
+    data = shutil.copytree(files / "backup", files / "damaged-backup") / "data.rdb.zst"
+    data.write_bytes(data.read_bytes()[::-1])
+    (shutil.copytree(files / "backup", files / "incomplete-backup") / "coordination.rdb.zst").unlink()
+    damage(shutil.copy(files / "export.rdb", files / "damaged.rdb"))
+    (files / "truncated.rdb").write_bytes((files / "export.rdb").read_bytes()[:-100])
     command = harness.encode(["SET", "key", "value"])
     (files / "damaged.aof").write_bytes(command + b"garbage" + command)
     (files / "appendonly.aof.2.incr.aof").write_bytes(command)

@@ -61,6 +61,7 @@ TROUBLE = {
     "CarouselRejectingClients": {"redis_rejected_connections_total": "0+1x40"},
     "CarouselCertificateExpiring": {CERTIFICATE_EXPIRY: "86400x40"},
     "CarouselArchiveStale": {"carousel_archive_moment_timestamp_seconds": "0+60x10 0x30"},
+    "CarouselBackupStale": {"carousel_backup_moment_timestamp_seconds": "60x10 0x30"},
     "CarouselStandbyStale": {"carousel_standby_moment_timestamp_seconds": "0+60x10 0x30"},
 }
 
@@ -71,7 +72,7 @@ def programs():
 
 
 def check_alerts(directory, cases):
-    """Each case is the only alert that must fire after 30 minutes, or `None`, and the series."""
+    """Each case is the only alert that must have fired, or `None`, and the series."""
 
     def case(alert, trouble):
         series = [
@@ -83,7 +84,7 @@ def check_alerts(directory, cases):
         ]
         firing = {
             "expr": 'count by (alertname) (ALERTS{alertstate="firing"})',
-            "eval_time": "30m",
+            "eval_time": "27h" if alert == "CarouselBackupStale" else "30m",
             "exp_samples": [{"labels": f'{{alertname="{alert}"}}', "value": 1}] if alert else [],
         }
         return {"interval": "1m", "input_series": series, "promql_expr_test": [firing]}

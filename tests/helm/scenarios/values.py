@@ -10,6 +10,11 @@ from support import PACKAGING, assert_refused, run, step
 
 ACCEPTED = [
     "replicas=3",
+    "bucket.url=s3://b/shop,bucket.existingSecret=keys,bucket.serviceAccount=backups,bucket.encryptTo={age1a,age1b},"
+    "backup.enabled=true,archive.enabled=true,archive.leaveOut={1},restore.from=s3://b/old,restore.to=15:05,"
+    "restore.identitySecret=key,restore.options={--users},networkPolicy.clients[0].podSelector.matchLabels.app=shop,"
+    "settings.local-reads=yes",
+    "bucket=null,archive=null,restore=null,networkPolicy=null",
     "standalone=true,settings.announce-shards=no",
     OPTIONS + ",tls.authClients=true,serviceMonitor.labels.release=prometheus",
     "replicas=1,copies=1,writeQuorum=1,existingSecret=own,persistence.storageClass=fast,persistence.size=1Ti",
@@ -37,6 +42,9 @@ REFUSED = {
     "settings.peer-port=1": "the chart manages it",
     "tls.enabled=true": "needs tls.existingSecret",
     "backup.enabled=true": "needs backup.existingClaim",
+    "archive.enabled=true": "needs bucket.url",
+    "bucket.url=ftp://host": "/bucket/url",
+    "bucket.url=s3://b/shop,restore.from=s3://b/shop/latest": "a repository of its own",
     "backup.schedule=daily": "/backup/schedule",
     "preStopSeconds=-1": "/preStopSeconds",
 }

@@ -7,9 +7,9 @@ use carousel_store::KeyRef;
 
 use super::directory::{Directory, Kind};
 use super::file::Writer;
-use crate::data::backup::partial::Partial;
 use crate::data::backup::snapshot::Replayer;
 use crate::data::capture::{Collected, Moment, Sink as _};
+use crate::data::storage::partial::Partial;
 
 /// Effects are written in pieces of about this size.
 const PIECE_BYTES: usize = 256 << 10;

@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use crate::{human, time};
 
+/// A moment that is at most this much before the last one gets a later time. Nodes' clocks differ a little.
+pub(super) const SKEW_MS: u64 = 2000;
 /// A smaller difference may be the time that a cut takes to arrive.
 const ERROR_MIN: Duration = Duration::from_secs(10);
 /// Nothing is deleted for this long after a jump, or for `--keep` if that is shorter.

@@ -10,9 +10,10 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result, bail};
 use serde::{Deserialize, Serialize};
 
-use super::file::{Discard, Fault, Reader, Start};
-use crate::data::backup::partial::{Partial, SUFFIX};
+use super::file::{Discard, Fault, Reader, Start, Truncated};
 use crate::data::capture::Sink;
+use crate::data::storage::Listing;
+use crate::data::storage::partial::{Partial, SUFFIX};
 
 const HEAD: &str = "archive.json";
 const FORMAT: &str = "carousel-archive";
@@ -40,6 +41,9 @@ pub(super) struct Head {
     /// The cluster that the lone node has become.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) grown_into: Option<String>,
+    /// The databases that the files since the last base lack.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) left_out: Vec<u16>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -58,19 +62,21 @@ pub(super) struct Directory {
     pub(super) head: Option<Head>,
     /// `None` if no file says it.
     pub(super) source: Option<String>,
+    /// The last segment has less than `archive.json` says. `head` then names its last whole moment.
+    pub(super) early_end: Option<Fault>,
     files: BTreeSet<(u64, Kind)>,
 }
 
 /// Whether a directory has files of an archive.
-pub fn is_archive(path: &Path) -> bool {
-    names(path).is_ok_and(|names| names.iter().any(|name| is_own(name)))
+pub(super) fn has_files(listing: &Listing) -> bool {
+    listing.files.keys().any(|name| is_own(name))
 }
 
 impl Directory {
     pub(super) fn read(path: &Path) -> Result<Self> {
         let head = read_head(&path.join(HEAD))?;
         let files = names(path)?.iter().filter_map(|name| parse_name(name)).collect();
-        let mut directory = Self { path: path.to_owned(), head: None, source: None, files };
+        let mut directory = Self { path: path.to_owned(), head: None, source: None, early_end: None, files };
         let of_file = |(number, kind): &(u64, Kind)| {
             Some(Reader::open(&directory.file(*number, *kind), None).ok()?.1.source)
         };
@@ -89,18 +95,45 @@ impl Directory {
         Ok(Self { head, ..directory })
     }
 
-    /// Fails unless the directory is an archive, or has nothing else.
-    pub(super) fn check_usable(path: &Path) -> Result<()> {
-        let is_foreign =
-            |name: &String| name != "lost+found" && !is_own(name.strip_suffix(SUFFIX).unwrap_or(name));
-        match names(path)?.into_iter().find(is_foreign) {
-            Some(name) if !is_archive(path) => {
-                bail!(
-                    "{} is not an archive and not empty: it has {name}. Name a new or empty directory",
-                    path.display()
-                )
+    /// As [`Self::read`], for a directory that may be a copy of a running archive, whose head was copied after its segments.
+    pub(super) fn read_copy(path: &Path) -> Result<Self> {
+        let mut directory = Self::read(path)?;
+        let is_ahead = |head: &Head| directory.bytes(head.segment, Kind::Segment) < head.bytes;
+        let Some(head) = directory.head.clone().filter(is_ahead) else { return Ok(directory) };
+        let ends = directory
+            .numbers(Kind::Segment)
+            .rev()
+            .map(|segment| (segment, directory.last_whole_moment(segment)));
+        let mut whole = None;
+        for (segment, end) in ends {
+            match end {
+                // The segment had only been begun.
+                Ok(None) => continue,
+                Ok(Some((unix_ms, bytes))) => whole = Some(Head { segment, bytes, unix_ms, ..head.clone() }),
+                Err(_) => {}
             }
-            _ => Ok(()),
+            break;
+        }
+        if whole.is_some() {
+            let problem = "ends early, as in a copy of a running archive".into();
+            directory.early_end = Some(Fault { path: directory.file(head.segment, Kind::Segment), problem });
+            directory.head = whole;
+        }
+        Ok(directory)
+    }
+
+    /// The time of the last moment in a segment that may be cut short, and the length up to there. Other damage is an error.
+    fn last_whole_moment(&self, segment: u64) -> Result<Option<(u64, u64)>> {
+        let mut last = None;
+        let read = Reader::open(&self.file(segment, Kind::Segment), None).and_then(|(mut reader, _)| {
+            while let Some(unix_ms) = reader.next(&mut Discard)? {
+                last = Some((unix_ms, reader.offset));
+            }
+            Ok(())
+        });
+        match read {
+            Err(error) if !error.is::<Truncated>() => Err(error),
+            _ => Ok(last),
         }
     }
 

@@ -1,7 +1,7 @@
 //! The one format of bases and segments: frames with checksums. `docs/operate/archive.md` describes it.
 
 use std::fs::File;
-use std::io::{self, BufReader, Read as _};
+use std::io::{self, BufReader, Read};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
@@ -30,12 +30,17 @@ const FRAME_BYTES: usize = 1 << 20;
 const RESET: u16 = 1 << 15;
 
 /// A file cannot be read. Other errors concern what is done with its content.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, Clone, thiserror::Error)]
 #[error("{} {problem}", path.display())]
 pub(super) struct Fault {
     pub(super) path: PathBuf,
     pub(super) problem: String,
 }
+
+/// The cause of a [`Fault`] if the file ends within a frame, or before its last one.
+#[derive(Debug, thiserror::Error)]
+#[error("it ends too early")]
+pub(super) struct Truncated;
 
 /// The first frame, in JSON.
 #[derive(Serialize, Deserialize, PartialEq)]
@@ -57,6 +62,8 @@ pub(super) struct Writer {
     changes: Vec<u8>,
     /// Those of the last moment.
     definitions: Option<Definitions>,
+    /// It has been given a change.
+    pub(super) has_changes: bool,
 }
 
 impl Writer {
@@ -68,7 +75,14 @@ impl Writer {
 
     /// Goes on after `bytes`, and drops the rest.
     pub(super) fn after(file: File, path: &Path, bytes: u64) -> Result<Self> {
-        let writer = Self { file, path: path.to_owned(), bytes, changes: Vec::new(), definitions: None };
+        let writer = Self {
+            file,
+            path: path.to_owned(),
+            bytes,
+            changes: Vec::new(),
+            definitions: None,
+            has_changes: false,
+        };
         writer.check(writer.file.set_len(bytes)).map(|()| writer)
     }
 
@@ -107,10 +121,16 @@ impl Writer {
 
     /// Marks the file as complete, after a moment.
     pub(super) fn finish(mut self) -> Result<()> {
-        self.write_frame(END, &[]).and_then(|()| self.sync())
+        self.end().and_then(|()| self.sync())
+    }
+
+    /// As [`Self::finish`], for a temporary file.
+    pub(super) fn end(&mut self) -> Result<()> {
+        self.write_frame(END, &[])
     }
 
     fn add(&mut self, slot: u16, effects: &[u8]) -> Result<()> {
+        self.has_changes = true;
         self.changes.extend_from_slice(&slot.to_le_bytes());
         put_bytes(&mut self.changes, effects);
         if self.changes.len() >= FRAME_BYTES { self.write_changes() } else { Ok(()) }
@@ -147,10 +167,10 @@ impl Sink for Writer {
 
 /// Reads a file from moment to moment.
 pub(super) struct Reader {
-    file: BufReader<File>,
+    file: BufReader<Box<dyn Read + Send>>,
     path: PathBuf,
-    offset: u64,
-    len: u64,
+    /// The length of the frames that were read.
+    pub(super) offset: u64,
     /// The length of a segment that is still being written. Other files end with a frame that says so.
     limit: Option<u64>,
     /// The last one that was read.
@@ -165,10 +185,17 @@ impl Reader {
             let problem = if is_missing { "is missing".into() } else { format!("cannot be read: {error}") };
             Fault { path: path.to_owned(), problem }
         };
-        let file = File::open(path).map_err(fault)?;
-        let (len, path) = (file.metadata().map_err(fault)?.len(), path.to_owned());
-        let mut reader =
-            Self { file: BufReader::new(file), path, offset: 0, len, limit, moment: Moment::default() };
+        Self::of_stream(Box::new(File::open(path).map_err(fault)?), path, limit)
+    }
+
+    /// As [`Self::open`], for the content of a file. `path` is for errors.
+    pub(super) fn of_stream(
+        content: Box<dyn Read + Send>,
+        path: &Path,
+        limit: Option<u64>,
+    ) -> Result<(Self, Start)> {
+        let file = BufReader::new(content);
+        let mut reader = Self { file, path: path.to_owned(), offset: 0, limit, moment: Moment::default() };
         let (kind, payload) = reader.read_frame()?;
         let start: Option<Start> = serde_json::from_slice(&payload).ok().filter(|_| kind == START);
         let start = start.ok_or_else(|| reader.fault("is not a file of an archive"))?;
@@ -230,11 +257,13 @@ impl Reader {
     }
 
     fn read(&mut self, len: u64) -> Result<Vec<u8>> {
-        if len > self.len - self.offset {
-            return Err(self.fault(format!("is truncated or damaged after byte {}", self.offset)));
+        // A damaged length may be any number.
+        let mut bytes = Vec::with_capacity(len.min(2 * FRAME_BYTES as u64) as usize);
+        let read = self.file.by_ref().take(len).read_to_end(&mut bytes);
+        if read.map_err(|error| self.fault(format!("cannot be read: {error}")))? as u64 != len {
+            let problem = format!("is truncated or damaged after byte {}", self.offset);
+            return Err(anyhow!(Truncated).context(Fault { path: self.path.clone(), problem }));
         }
-        let mut bytes = vec![0; len as usize];
-        self.file.read_exact(&mut bytes).map_err(|error| self.fault(format!("cannot be read: {error}")))?;
         self.offset += len;
         Ok(bytes)
     }

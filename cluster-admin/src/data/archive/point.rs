@@ -1,27 +1,26 @@
-//! Finds and reads the moment that `restore --to` asks for.
+//! Finds and reads the moment that `restore --to` asks for, in an archive of version 1.
 
 use std::path::Path;
-use std::time::Duration;
 
 use anyhow::{Result, anyhow, bail};
 
-use super::check::GAP_MS;
+use super::coverage::GAP_MS;
 use super::directory::{Directory, Kind};
 use super::file::{Discard, Fault};
 use crate::data::backup::snapshot::Snapshot;
 use crate::data::capture::Collected;
-use crate::{human, time};
+use crate::time;
 
 /// A moment stands for the times up to this much later.
-const SLACK_MS: u64 = 2000;
+pub(super) const SLACK_MS: u64 = 2000;
 
-const AMBIGUOUS: &str = "the source's clock has been wrong, so this moment may really be earlier or later. `restore --check` lists all times in their real order";
+pub(super) const AMBIGUOUS: &str = "the source's clock has been wrong, so this moment may really be earlier or later. `restore --check` lists all times in their real order";
 
 /// A moment of an archive.
-pub struct Point {
+pub struct FilePoint {
     directory: Directory,
     segment: u64,
-    unix_ms: u64,
+    pub(super) unix_ms: u64,
     notes: Vec<String>,
 }
 
@@ -45,6 +44,7 @@ impl Found {
                 Ok(Some(next)) if times.last().is_some_and(|last| next < *last) => break None,
                 Ok(Some(next)) => times.push(next),
                 Ok(None) if segment < directory.last() => break directory.time_of(segment + 1).err(),
+                Ok(None) if let Some(early) = &directory.early_end => break to.map(|_| early.clone().into()),
                 Ok(None) => break to.map(|_| anyhow!("{} ends before that time", directory.path.display())),
                 Err(fault) => break Some(fault),
             }
@@ -61,7 +61,7 @@ impl Found {
     }
 }
 
-impl Point {
+impl FilePoint {
     /// The last moment that is not after `to`, or the last of all.
     ///
     /// If a clock has gone back, several stretches of the archive may cover the time. A wrong clock is usually soon corrected, so it takes the
@@ -70,7 +70,7 @@ impl Point {
     /// # Errors
     /// The time is outside the archive, or a file that may have a later moment is bad.
     pub fn find(path: &Path, to: Option<u64>) -> Result<Self> {
-        let directory = Directory::read(path)?;
+        let directory = Directory::read_copy(path)?;
         let wanted = to.unwrap_or(u64::MAX);
         let begins_in_time = |number: &u64| directory.time_of(*number).is_ok_and(|unix_ms| unix_ms <= wanted);
         let stretches = directory.stretches();
@@ -98,17 +98,16 @@ impl Point {
             }
             unknown => unknown.filter(anyhow::Error::is::<Fault>).iter().map(ToString::to_string).collect(),
         };
+        notes.extend(directory.early_end.as_ref().filter(|_| to.is_none()).map(Fault::to_string));
+        notes.extend(
+            directory
+                .head
+                .iter()
+                .flat_map(|head| &head.left_out)
+                .map(|number| format!("the archive leaves out database {number}")),
+        );
         notes.extend(is_ambiguous.then(|| AMBIGUOUS.into()));
         Ok(Self { directory, segment, unix_ms, notes })
-    }
-
-    /// Says which moment it is.
-    pub fn describe(&self, to: Option<u64>) -> String {
-        let gap = to.map(|to| to - self.unix_ms).filter(|gap| *gap > SLACK_MS).map(|gap| {
-            let gap = human::duration(Duration::from_millis(gap));
-            format!(", {gap} before the given time: the archive has no moment between them")
-        });
-        format!("chose the moment {}{}", time::show(self.unix_ms), gap.unwrap_or_default())
     }
 
     /// Reads all slots into a temporary file in `temporary`.

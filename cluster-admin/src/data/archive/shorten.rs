@@ -11,8 +11,8 @@ use anyhow::{Context as _, Result};
 use super::base::{self, NewBase};
 use super::directory::{Directory, Head, Kind};
 use super::file::{Discard, Writer};
-use crate::data::backup::partial::Partial;
 use crate::data::capture::Collected;
+use crate::data::storage::partial::Partial;
 use crate::{human, say, time};
 
 /// A disk is full if it has no room for this much beside a merge, which needs twice the size of its input at most.

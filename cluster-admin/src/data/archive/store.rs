@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 
 use super::base::{NewBase, merge};
+use super::clock::SKEW_MS;
 use super::directory::{Directory, Head, Kind};
 use super::file::Start;
 use super::file::{Discard, Fault, Writer};
@@ -20,9 +21,6 @@ const SEGMENT_MS: u64 = 3_600_000;
 /// A new base is made when the segments after the last one are this many times its size, and at least the given size.
 const MERGE_FACTOR: u64 = 2;
 const MERGE_BYTES_MIN: u64 = 256 << 20;
-
-/// A moment that is at most this much before the last one gets a later time. Nodes' clocks differ a little.
-const SKEW_MS: u64 = 2000;
 
 enum Open {
     Base(NewBase),
@@ -42,6 +40,7 @@ pub(super) struct Store {
     fault: Option<anyhow::Error>,
     /// The clock has jumped lately, so no file counts as old.
     pub(super) doubts_clock: bool,
+    left_out: Vec<u16>,
 }
 
 impl Store {
@@ -56,6 +55,7 @@ impl Store {
             job: None,
             fault,
             doubts_clock: false,
+            left_out: Vec::new(),
         };
         if store.directory.head.is_some() {
             // First, because the disk may be full.
@@ -118,6 +118,13 @@ impl Store {
             (Some(Open::Segment(writer, _)), Some(head)) => writer.back_to(head.bytes)?.finish(),
             _ => Ok(()),
         }
+    }
+
+    /// Records which databases the next changes lack. If the last ones lacked others, the next moment is a copy of all slots.
+    pub(super) fn leave_out(&mut self, databases: &[u16]) -> Result<()> {
+        self.left_out = databases.into();
+        let differs = self.directory.head.as_ref().is_some_and(|head| head.left_out != databases);
+        if differs { self.break_off() } else { Ok(()) }
     }
 
     /// Takes the changes. [`Self::needs_copy`] comes first.
@@ -187,7 +194,7 @@ impl Store {
         let is_set_back = self.directory.head.as_ref().is_some_and(|head| moment.unix_ms < head.unix_ms);
         let mut writer = Writer::new(file, &path, &Start { is_set_back, ..self.directory.start(number) })?;
         writer.add_moment(moment)?;
-        crate::data::backup::partial::sync_directory(&self.directory.path)?;
+        crate::data::storage::partial::sync_directory(&self.directory.path)?;
         self.directory.add(number, Kind::Segment);
         self.publish(number, writer, moment.unix_ms, moment)
     }
@@ -205,6 +212,7 @@ impl Store {
             bytes: writer.bytes(),
             unix_ms: moment.unix_ms,
             positions,
+            left_out: self.left_out.clone(),
         };
         self.open = Some(Open::Segment(writer, began_ms));
         self.directory.write_head(head)

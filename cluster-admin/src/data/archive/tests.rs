@@ -5,9 +5,10 @@ use std::time::Duration;
 use carousel_commands::{Effect, EffectsBuf};
 use carousel_protocol::{Database, SlotId};
 
-use super::check::Report;
+use super::coverage::Coverage;
 use super::directory::{Directory, Kind};
-use super::{Point, Store};
+use super::point::FilePoint;
+use super::store::Store;
 use crate::data::backup::snapshot::Replayer;
 use crate::data::capture::Moment;
 
@@ -55,7 +56,7 @@ fn record_with_error(store: &mut Store, steps: std::ops::RangeInclusive<u64>, er
 /// The length of the list at a time.
 fn restore(path: &Path, to: Option<u64>) -> Result<u64, String> {
     let snapshot =
-        Point::find(path, to).and_then(|point| point.read(path)).map_err(|error| format!("{error:#}"))?;
+        FilePoint::find(path, to).and_then(|point| point.read(path)).map_err(|error| format!("{error:#}"))?;
     let slot = SlotId::new(7).unwrap();
     let mut len = 0;
     let count = |tables: &carousel_commands::Tables| {
@@ -71,7 +72,7 @@ fn restore(path: &Path, to: Option<u64>) -> Result<u64, String> {
 }
 
 fn report(path: &Path) -> (Vec<(u64, u64)>, Vec<String>) {
-    let Report { covered, faults, .. } = Report::of(&Directory::read(path).unwrap());
+    let Coverage { covered, faults, .. } = super::check::coverage(&Directory::read(path).unwrap());
     (covered.iter().map(|range| (range.from_ms / STEP_MS, range.to_ms / STEP_MS)).collect(), faults)
 }
 
@@ -104,6 +105,28 @@ fn changes_after_the_last_moment_are_dropped_at_the_next_start() {
     assert_eq!(report(path), (vec![(1, 2)], vec![]));
     record(&mut open(path, FOREVER), 3..=4);
     assert_eq!((restore(path, None), report(path)), (Ok(4), (vec![(1, 4)], vec![])));
+}
+
+#[test]
+fn a_copy_whose_head_is_ahead_of_its_segments_is_valid_up_to_its_last_whole_moment() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path();
+    let mut store = open(path, Duration::from_millis(8 * STEP_MS));
+    record(&mut store, 1..=3);
+    let first = file(path, 1, Kind::Segment);
+    let three_moments = std::fs::read(&first).unwrap().len();
+    record(&mut store, 4..=7);
+    let whole = std::fs::read(&first).unwrap();
+    for kind in [Kind::Base, Kind::Segment] {
+        std::fs::remove_file(file(path, 2, kind)).unwrap();
+    }
+    for len in [three_moments, three_moments + 5, three_moments + 20] {
+        std::fs::write(&first, &whole[..len]).unwrap();
+        let Coverage { faults, notes, .. } = super::check::coverage(&Directory::read_copy(path).unwrap());
+        assert!(faults.is_empty() && notes[0].contains("ends early"), "{faults:?} {notes:?}");
+        assert_eq!(restore(path, None), Ok(3));
+        assert!(restore(path, Some(5 * STEP_MS)).unwrap_err().contains("ends early"));
+    }
 }
 
 #[test]

@@ -1,27 +1,31 @@
 //! `export`: all keys and function libraries in one RDB file, for Redis or Valkey.
 
+use std::fs::File;
+use std::io::{self, IsTerminal as _, Seek as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use anyhow::{Context as _, Result, bail};
 use carousel_protocol::admin::StoredIndex;
+use carousel_store::rdb;
 use clap::Args;
 use serde::Serialize;
 
 use super::manifest::Contents;
-use super::partial::Partial;
-use super::snapshot::{Form, Reader, SnapshotArgs};
+use super::snapshot::{Form, RdbFile, Reader, Snapshot, SnapshotArgs};
 use crate::connect::ask::Target;
 use crate::data::flavour::{Abilities, DATABASES_DEFAULT, Flavour, Module};
-use crate::data::loader::Refusal;
+use crate::data::loader::{Refusal, Tally};
+use crate::data::storage::partial::Partial;
+use crate::data::storage::{Place, temporary_file};
 use crate::signal::unless_stopped;
 use crate::{Format, Verdict, human};
 
 /// Arguments of `export`.
 #[derive(Debug, Args)]
 pub struct ExportArgs {
-    /// The file to write. An existing one is replaced when the export is complete
-    #[arg(long, value_name = "FILE")]
+    /// The file or URL to write; - is standard output. An existing one is replaced when the export is complete
+    #[arg(long, value_name = "FILE|URL")]
     rdb: PathBuf,
 
     /// The server that will load the file. Keys that it cannot hold are left out and named
@@ -51,6 +55,14 @@ struct Report {
     indexes_left_out: Vec<StoredIndex>,
 }
 
+struct Exported {
+    taken: Snapshot,
+    contents: Contents,
+    left_out: Tally,
+    rdb_version: u16,
+    bytes: u64,
+}
+
 /// Writes the file. The verdict is bad if it lacks keys that Redis could not load.
 ///
 /// # Errors
@@ -58,19 +70,22 @@ struct Report {
 pub async fn run(target: &Target, args: &ExportArgs) -> Result<Verdict> {
     let format = Format::of(args.snapshot.json);
     let started = Instant::now();
-    let destination = destination(&args.rdb)?;
+    let destination = Destination::of(&args.rdb)?;
     let reader = Reader::connect(target, &args.snapshot).await?;
-    let file = Partial::create(&destination)?;
     let take = async {
-        let taken = reader.read(file.directory()).await?;
-        let form = Form::Export(args.flavour.map(|flavour| Abilities::new(flavour, &args.with)));
-        taken.write(&file, form).await.map(|written| (taken, written))
+        let dump = destination.begin()?;
+        let taken = reader.read(&dump.scratch()).await?;
+        let abilities = args.flavour.map(|flavour| Abilities::new(flavour, &args.with));
+        let version_min = args.flavour.map_or(rdb::VERSION, Flavour::rdb_version);
+        let mut file = RdbFile::with_version(dump.file(), dump.name(), version_min)?;
+        let (contents, left_out) = taken.write(&mut file, Form::Export(abilities)).await?;
+        let rdb_version = file.finish()?;
+        let bytes = dump.file().metadata()?.len();
+        dump.publish(bytes).map(|()| Exported { taken, contents, left_out, rdb_version, bytes })
     };
-    let (taken, (contents, rdb_version, left_out)) = unless_stopped(Box::pin(take))
+    let Exported { taken, contents, left_out, rdb_version, bytes } = unless_stopped(Box::pin(take))
         .await
         .with_context(|| format!("{} was not written", args.rdb.display()))?;
-    let bytes = file.file().metadata().with_context(|| file.cannot_write())?.len();
-    file.publish()?;
     format.text(format!(
         "exported {} to {}: {} in {}",
         contents.describe(),
@@ -116,8 +131,77 @@ pub async fn run(target: &Target, args: &ExportArgs) -> Result<Verdict> {
     Ok(if left_out.refused == 0 { Verdict::Good } else { Verdict::Bad })
 }
 
+enum Destination {
+    Place(Place),
+    StandardOutput,
+}
+
+/// The file that is written. Its header gets its version at the end, so a stream can only be a copy of it.
+enum Dump {
+    InPlace(Partial),
+    Temporary(File, Destination),
+}
+
+impl Destination {
+    fn of(path: &Path) -> Result<Self> {
+        if path == Path::new("-") {
+            if io::stdout().is_terminal() {
+                bail!("standard output is a terminal; redirect it, or name a file such as dump.rdb");
+            }
+            crate::leave_output_to_data();
+            return Ok(Self::StandardOutput);
+        }
+        Ok(Self::Place(match Place::of(path)? {
+            Place::Local(path) => Place::Local(regular_file(&path)?),
+            remote => remote,
+        }))
+    }
+
+    fn begin(self) -> Result<Dump> {
+        match self {
+            Self::Place(Place::Local(path)) => Partial::create(&path).map(Dump::InPlace),
+            stream => Ok(Dump::Temporary(temporary_file(&std::env::temp_dir())?, stream)),
+        }
+    }
+}
+
+impl Dump {
+    fn file(&self) -> &File {
+        match self {
+            Self::InPlace(partial) => partial.file(),
+            Self::Temporary(file, _) => file,
+        }
+    }
+
+    fn scratch(&self) -> PathBuf {
+        if let Self::InPlace(partial) = self { partial.directory().into() } else { std::env::temp_dir() }
+    }
+
+    /// For errors.
+    fn name(&self) -> String {
+        format!("a file in {}", self.scratch().display())
+    }
+
+    fn publish(self, bytes: u64) -> Result<()> {
+        let (mut file, destination) = match self {
+            Self::InPlace(partial) => return partial.publish(),
+            Self::Temporary(file, destination) => (file, destination),
+        };
+        file.rewind()?;
+        let Destination::Place(place) = destination else {
+            let mut out = io::stdout().lock();
+            return io::copy(&mut file, &mut out)
+                .and_then(|_| out.flush())
+                .context("cannot write to standard output");
+        };
+        let mut output = place.create(bytes)?;
+        io::copy(&mut file, &mut output).with_context(|| format!("cannot write {place}"))?;
+        output.publish()
+    }
+}
+
 /// The path to rename the finished file to. A rename would replace a link or a device, not write to it.
-fn destination(path: &Path) -> Result<PathBuf> {
+fn regular_file(path: &Path) -> Result<PathBuf> {
     match path.metadata() {
         Ok(metadata) if !metadata.is_file() => {
             bail!("{} is not a regular file; name a file such as dump.rdb", path.display())

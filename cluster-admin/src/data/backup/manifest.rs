@@ -1,14 +1,14 @@
 //! `manifest.json`, which is written last and so marks a backup as complete. `docs/operate/backup.md` describes the format.
 
 use std::collections::BTreeMap;
-use std::io::{self, ErrorKind, Read};
-use std::path::Path;
 
 use anyhow::{Context as _, Result, bail};
 use carousel_protocol::admin::StoredIndex;
 use serde::{Deserialize, Serialize};
-use sha2::{Digest as _, Sha256};
 
+use crate::data::storage::Place;
+use crate::data::storage::checksum::Checksum;
+use crate::data::storage::partial::SUFFIX;
 use crate::human;
 
 /// The manifest's name.
@@ -19,16 +19,42 @@ pub const DATA: &str = "data.rdb";
 pub const COORDINATION: &str = "coordination.rdb";
 /// The users, in the format of an ACL file. Not every backup has it.
 pub const USERS: &str = "users.acl";
+/// The manifest with the settings, rules and indexes, which may say something of the data. Version 1 has them in the manifest itself.
+pub const DEFINITIONS: &str = "definitions.json";
+/// The [`Marker`].
+pub const MARKER: &str = "started.json";
 /// The name of the auxiliary fields of [`COORDINATION`]. Their values are a slot, a space and its revision.
 pub const REVISION_FIELD: &[u8] = b"carousel-revision";
 
 /// The value of [`Manifest::format`].
 pub const FORMAT: &str = "carousel-backup";
 /// The version that is written, and the newest that is read.
-pub const VERSION: u64 = 1;
+pub const VERSION: u64 = 2;
+
+/// The name under which a file is stored, since version 2.
+pub fn sealed_name(name: &str, is_encrypted: bool) -> String {
+    format!("{name}.zst{}", if is_encrypted { ".age" } else { "" })
+}
+
+/// Whether a backup may have written a file of this name.
+pub fn is_own_file(name: &str) -> bool {
+    let name = name.strip_suffix(SUFFIX).unwrap_or(name).trim_end_matches(".age").trim_end_matches(".zst");
+    [DATA, COORDINATION, USERS, DEFINITIONS, MANIFEST, MARKER].contains(&name)
+}
+
+/// Says whose backup a folder is to hold. It is written first, in a bucket or a repository.
+#[derive(Serialize, Deserialize)]
+pub struct Marker {
+    /// See [`Manifest::source`].
+    pub source: String,
+    /// See [`Manifest::source_id`].
+    pub source_id: String,
+    /// See [`Manifest::started_at_ms`].
+    pub started_at_ms: u64,
+}
 
 /// What a backup says of itself. A later version may add fields without changing [`VERSION`].
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Manifest {
     /// [`FORMAT`].
     pub format: String,
@@ -38,6 +64,9 @@ pub struct Manifest {
     pub written_by: String,
     /// The node that was named.
     pub source: String,
+    /// The id of the cluster or lone node. Version 1 has none.
+    #[serde(default)]
+    pub source_id: String,
     /// Unix time. The backup has every write that was acknowledged before it.
     pub started_at_ms: u64,
     /// Unix time. The backup has no write that was made after it.
@@ -108,87 +137,62 @@ impl Contents {
     }
 }
 
-/// A file's length and digest.
-#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Checksum {
-    /// Its length.
-    pub bytes: u64,
-    /// In lower-case hexadecimal, as `sha256sum` prints it.
-    pub sha256: String,
-}
-
-/// Computes the [`Checksum`] of what is read through it.
-pub struct Summing<R> {
-    input: R,
-    bytes: u64,
-    hash: Sha256,
-}
-
-impl<R: Read> Summing<R> {
-    /// Before the first byte.
-    pub fn new(input: R) -> Self {
-        Self { input, bytes: 0, hash: Sha256::new() }
-    }
-
-    /// Reads the rest of the input.
-    ///
-    /// # Errors
-    /// Those of the input.
-    pub fn finish(mut self) -> io::Result<Checksum> {
-        io::copy(&mut io::BufReader::with_capacity(1 << 18, &mut self), &mut io::sink())?;
-        Ok(Checksum { bytes: self.bytes, sha256: format!("{:x}", self.hash.finalize()) })
-    }
-}
-
-impl<R: Read> Read for Summing<R> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let len = self.input.read(buffer)?;
-        self.hash.update(&buffer[..len]);
-        self.bytes += len as u64;
-        Ok(len)
-    }
-}
-
 impl Manifest {
-    /// The manifest of the backup in `directory`.
+    /// The manifest of a backup.
     ///
     /// # Errors
     /// There is none, it is damaged, or a newer program wrote it.
-    pub fn read(directory: &Path) -> Result<Self> {
+    pub fn read(backup: &Place) -> Result<Self> {
+        match (Self::find(backup)?, backup.local_path()) {
+            (Some(manifest), _) => Ok(manifest),
+            (None, Some(path)) if !path.exists() => bail!("cannot read {backup}: No such file or directory"),
+            (None, _) => {
+                bail!("{backup} has no {MANIFEST}: it is not a backup, or the backup did not finish")
+            }
+        }
+    }
+
+    /// As [`Self::read`], but `None` if there is none.
+    pub(super) fn find(backup: &Place) -> Result<Option<Self>> {
         /// What every version has.
         #[derive(Deserialize)]
         struct Head {
             format: String,
             version: u64,
         }
-        if directory.is_file() {
-            bail!(
-                "{} is a file, but a backup is a directory; to load an RDB file, use `cluster-admin import --rdb`",
-                directory.display()
-            );
-        }
-        let path = directory.join(MANIFEST);
-        let text = match std::fs::read(&path) {
-            Err(error) if error.kind() == ErrorKind::NotFound && directory.is_dir() => {
-                bail!(
-                    "{} has no {MANIFEST}: it is not a backup, or the backup did not finish",
-                    directory.display()
-                )
-            }
-            text => text.with_context(|| format!("cannot read {}", path.display()))?,
-        };
-        let damaged = || format!("{} is damaged", path.display());
+        let place = backup.join(MANIFEST);
+        let Some(text) = place.read()? else { return Ok(None) };
+        let damaged = || format!("{place} is damaged");
         let head: Head = serde_json::from_slice(&text).with_context(damaged)?;
         if head.format != FORMAT {
-            bail!("{} is not the manifest of a Carousel backup", path.display());
+            bail!("{place} is not the manifest of a Carousel backup");
         }
         if head.version > VERSION {
             bail!(
-                "{} has backup version {}, and this program reads up to version {VERSION}; use a newer cluster-admin",
-                path.display(),
+                "{place} has backup version {}, and this program reads up to version {VERSION}; use a newer cluster-admin",
                 head.version
             );
         }
         serde_json::from_slice(&text).with_context(damaged)
+    }
+
+    /// Makes a backup complete.
+    pub(super) fn write(&self, backup: &Place) -> Result<()> {
+        backup.join(MANIFEST).write_new((serde_json::to_string_pretty(self)? + "\n").as_bytes())
+    }
+
+    /// The backup has every write that was acknowledged before this time.
+    pub fn time_ms(&self) -> u64 {
+        self.moment_ms.unwrap_or(self.started_at_ms)
+    }
+
+    /// The size of the other files.
+    pub fn bytes(&self) -> u64 {
+        self.files.values().map(|file| file.bytes).sum()
+    }
+
+    /// Whether a restore needs a secret key.
+    pub fn is_encrypted(&self) -> bool {
+        self.files.contains_key(&sealed_name(DATA, true))
     }
 }

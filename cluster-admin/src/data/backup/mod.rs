@@ -3,6 +3,6 @@
 pub mod create;
 pub mod export;
 pub mod manifest;
-pub mod partial;
+pub mod repository;
 pub mod snapshot;
 pub mod spool;

@@ -1,7 +1,7 @@
 //! Reads one moment of a cluster and writes it as RDB files: the part that `backup` and `export` share.
 
-use std::fs::File;
 use std::hash::{BuildHasher as _, RandomState};
+use std::io::{Seek, Write};
 use std::path::Path;
 use std::time::Duration;
 
@@ -15,7 +15,6 @@ use clap::Args;
 use tokio::time::Instant;
 
 use super::manifest::{Contents, REVISION_FIELD};
-use super::partial::Partial;
 use super::spool::{PARTITION_BYTES, Placement, Spool};
 use crate::connect::ask::Target;
 use crate::data::capture::{Capture, Collected, Moment, Purpose};
@@ -73,10 +72,9 @@ pub struct Snapshot {
 }
 
 /// What a snapshot is written as.
-#[derive(Clone, Copy)]
-pub enum Form<'a> {
+pub enum Form<'a, W> {
     /// With the file for the revisions and the names of versioned keys.
-    Backup(&'a Partial),
+    Backup(&'a mut RdbFile<W>),
     /// For this server, or else in the oldest format of Redis that holds the values.
     Export(Option<Abilities>),
 }
@@ -124,17 +122,21 @@ impl Snapshot {
         self.moment_ms().map(|unix_ms| format!("it holds the moment {}", time::show(unix_ms)))
     }
 
-    /// Writes the keys and libraries to `data`. Returns the counts, its RDB version, and the keys that an export leaves out.
+    /// Writes the keys and libraries to `data`. Returns the counts, and the keys that an export leaves out.
     ///
     /// # Errors
-    /// The disk fails.
-    pub async fn write(&self, data: &Partial, form: Form<'_>) -> Result<(Contents, u16, Tally)> {
+    /// The output fails.
+    pub async fn write<W: Write>(
+        &self,
+        data: &mut RdbFile<W>,
+        form: Form<'_, W>,
+    ) -> Result<(Contents, Tally)> {
         let (coordination, reader) = match form {
-            Form::Backup(coordination) => (Some(RdbFile::new(coordination, rdb::VERSION)?), None),
+            Form::Backup(coordination) => (Some(coordination), None),
             Form::Export(reader) => (None, reader),
         };
         let mut output = Output {
-            data: RdbFile::new(data, reader.map_or(rdb::VERSION, |reader| reader.flavour.rdb_version()))?,
+            data,
             coordination,
             reader: reader.unwrap_or(Abilities::NEWEST_REDIS),
             contents: Contents::default(),
@@ -160,8 +162,7 @@ impl Snapshot {
             // Lets signals in.
             tokio::task::consume_budget().await;
         }
-        output.coordination.map(RdbFile::finish).transpose()?;
-        Ok((output.contents, output.data.finish()?, output.left_out))
+        Ok((output.contents, output.left_out))
     }
 }
 
@@ -195,15 +196,15 @@ impl<'a> Replayer<'a> {
     }
 }
 
-struct Output<'a> {
-    data: RdbFile<'a>,
-    coordination: Option<RdbFile<'a>>,
+struct Output<'a, 'b, W> {
+    data: &'a mut RdbFile<W>,
+    coordination: Option<&'b mut RdbFile<W>>,
     reader: Abilities,
     contents: Contents,
     left_out: Tally,
 }
 
-impl Output<'_> {
+impl<W: Write> Output<'_, '_, W> {
     /// Writes what `tables` has of a slot, without the strays of a `change` of mode.
     fn write_keys(&mut self, tables: &Tables, slot: SlotId, change: &Divisions) -> Result<()> {
         if let (Some(file), Some(revision)) = (&mut self.coordination, revision_of(tables, slot)) {
@@ -227,7 +228,7 @@ impl Output<'_> {
                     self.left_out.refuse(database.get().into(), entry.key(), &reason);
                     continue;
                 }
-                let mut write = |file: &mut RdbFile<'_>, value, expires_at_ms| {
+                let mut write = |file: &mut RdbFile<W>, value, expires_at_ms| {
                     payload.clear();
                     rdb::save_for(version, value, &mut payload);
                     file.write(|writer| {
@@ -251,7 +252,7 @@ impl Output<'_> {
                         continue;
                     }
                 }
-                write(&mut self.data, entry.value(), entry.expire_at_ms())?;
+                write(self.data, entry.value(), entry.expire_at_ms())?;
                 contents.keys += 1;
                 if let Err(at) = contents.databases.binary_search(&database.get()) {
                     contents.databases.insert(at, database.get());
@@ -262,27 +263,43 @@ impl Output<'_> {
     }
 }
 
-type Writer<'a> = FileWriter<&'a File>;
-
 /// An RDB file whose errors name it.
-struct RdbFile<'a> {
-    partial: &'a Partial,
-    writer: Writer<'a>,
+pub struct RdbFile<W> {
+    name: String,
+    writer: FileWriter<W>,
 }
 
-impl<'a> RdbFile<'a> {
-    fn new(partial: &'a Partial, version_min: u16) -> Result<Self> {
-        let writer = FileWriter::with_version(partial.file(), version_min);
-        Ok(Self { partial, writer: writer.with_context(|| partial.cannot_write())? })
+impl<W: Write> RdbFile<W> {
+    /// See [`FileWriter::for_stream`].
+    pub(super) fn for_stream(out: W, name: String) -> Result<Self> {
+        Ok(Self { writer: FileWriter::for_stream(out).with_context(|| cannot_write(&name))?, name })
     }
 
-    fn write(&mut self, write: impl FnOnce(&mut Writer<'a>) -> std::io::Result<()>) -> Result<()> {
-        write(&mut self.writer).with_context(|| self.partial.cannot_write())
+    pub(super) fn finish_stream(self) -> Result<W> {
+        self.writer.finish_stream().with_context(|| cannot_write(&self.name))
+    }
+
+    fn write(&mut self, write: impl FnOnce(&mut FileWriter<W>) -> std::io::Result<()>) -> Result<()> {
+        write(&mut self.writer).with_context(|| cannot_write(&self.name))
+    }
+}
+
+impl<W: Write + Seek> RdbFile<W> {
+    /// See [`FileWriter::with_version`].
+    pub(super) fn with_version(out: W, name: String, version_min: u16) -> Result<Self> {
+        Ok(Self {
+            writer: FileWriter::with_version(out, version_min).with_context(|| cannot_write(&name))?,
+            name,
+        })
     }
 
     /// Returns the file's RDB version.
-    fn finish(self) -> Result<u16> {
-        let (_, version) = self.writer.finish().with_context(|| self.partial.cannot_write())?;
+    pub(super) fn finish(self) -> Result<u16> {
+        let (_, version) = self.writer.finish().with_context(|| cannot_write(&self.name))?;
         Ok(version)
     }
+}
+
+fn cannot_write(name: &str) -> String {
+    format!("cannot write {name}")
 }

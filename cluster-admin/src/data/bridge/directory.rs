@@ -11,7 +11,7 @@ use carousel_wal::storage::parent_of;
 use serde::{Deserialize, Serialize};
 
 use super::progress::LeftOut;
-use crate::data::backup::partial::{Partial, sync_directory};
+use crate::data::storage::partial::{Partial, sync_directory};
 
 const STATE_FILE: &str = "bridge.json";
 const VERSION: u32 = 1;

@@ -56,6 +56,11 @@ impl Collected {
         blocks.iter().map(|(_, len)| len).sum::<usize>() + last.len()
     }
 
+    /// The size of all effects.
+    pub fn total_bytes(&self) -> u64 {
+        SlotId::all().map(|slot| self.len_bytes(slot) as u64).sum()
+    }
+
     /// Forgets the slot's changes, and frees a big slot's disk space if the file system can.
     pub fn discard(&mut self, slot: SlotId) {
         let old = std::mem::take(&mut self.slots[slot.index()]);

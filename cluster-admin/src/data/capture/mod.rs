@@ -14,6 +14,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
+use carousel_client::Address;
 use carousel_client::changes::FeedError;
 use carousel_client::feed::{Feed, FeedOptions};
 use carousel_protocol::feed::{Entry, Event, Limit, Positions, Sources};
@@ -173,6 +174,11 @@ impl Capture {
     /// What the source says of itself. `None` without a feed.
     pub fn sources(&self) -> Option<&Sources> {
         self.feed.as_ref().map(Feed::sources)
+    }
+
+    /// The addresses of the source's members. There are none without a feed.
+    pub fn addresses(&self) -> Vec<Address> {
+        self.feed.as_ref().map(Feed::addresses).unwrap_or_default()
     }
 
     /// Asks whether the source still has the last moment. Returns false if some slots do not answer.

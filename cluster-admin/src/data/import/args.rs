@@ -32,11 +32,11 @@ left out, --verify found a difference, or --follow was not possible.";
 #[command(after_help = AFTER_HELP, group(ArgGroup::new("source").required(true).args(["rdb", "aof", "from"])))]
 pub struct ImportArgs {
     /// A dump file of Redis or Valkey, or one for each shard of the source; - is standard input
-    #[arg(long, value_name = "FILE", num_args = 1..)]
+    #[arg(long, value_name = "FILE|URL", num_args = 1..)]
     pub rdb: Vec<PathBuf>,
 
     /// An appendonlydir, or a single append-only file, or one for each shard. It is replayed in this process's memory
-    #[arg(long, value_name = "PATH", num_args = 1..)]
+    #[arg(long, value_name = "PATH|URL", num_args = 1..)]
     pub aof: Vec<PathBuf>,
 
     /// A running Redis, Valkey or Carousel, or any node of a cluster: its address, or a redis:// or rediss:// URL

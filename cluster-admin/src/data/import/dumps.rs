@@ -16,6 +16,7 @@ use super::file::{DumpFile, Reader, Reading, check_end, on_thread};
 use super::shared::Import;
 use super::snapshot::{Progress, Snapshot};
 use super::survey::Survey;
+use crate::data::storage::is_url;
 use crate::human;
 
 /// The files of one import.
@@ -145,7 +146,7 @@ struct FileId {
 /// Fails if a file is missing or is named twice. The second name may be a slip for another shard's file.
 fn check_paths(paths: &[PathBuf]) -> Result<()> {
     let mut seen = BTreeMap::new();
-    for path in paths {
+    for path in paths.iter().filter(|path| !is_url(path)) {
         let metadata = std::fs::metadata(path).with_context(|| format!("cannot read {}", path.display()))?;
         let id = FileId { device: metadata.dev(), inode: metadata.ino() };
         if let Some(earlier) = seen.insert(id, path) {

@@ -12,6 +12,7 @@ use crc_fast::{CrcAlgorithm, Digest};
 
 use super::aof::{self, Layout, PART_ALONE};
 use super::shared::Import;
+use crate::data::storage::{Place, is_url};
 
 const READ_BYTES: usize = 256 * 1024;
 
@@ -44,6 +45,17 @@ impl DumpFile {
     /// Replays the file first if it is an append-only file.
     pub(super) async fn new(import: &Import, path: &Path, reading: Reading) -> Result<Self> {
         let path = path.to_owned();
+        if is_url(&path) {
+            let directory = tempfile::tempdir().context("cannot make a temporary directory: set TMPDIR")?;
+            let place = Place::of(&path)?;
+            let into = directory.path().to_owned();
+            let download = on_thread(move || place.copy_into(&into));
+            let copy = import.view.during(download, || (None, format!("reading {}", path.display()))).await?;
+            let file = Box::pin(Self::new(import, &copy, reading))
+                .await
+                .with_context(|| path.display().to_string())?;
+            return Ok(Self { path, ..file });
+        }
         let unreadable = || format!("cannot read {}", path.display());
         let metadata = std::fs::metadata(&path).with_context(unreadable)?;
         if !metadata.is_file() && !metadata.is_dir() {

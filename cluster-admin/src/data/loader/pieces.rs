@@ -32,7 +32,10 @@ pub(super) fn split(
             command: "",
             items: Vec::new(),
             item_bytes: 0,
-            skeleton_bytes_max: SKELETON_BYTES_MAX.min(request_bytes_max / 2),
+            stream_limits: stream::Limits {
+                skeleton_bytes_max: SKELETON_BYTES_MAX.min(request_bytes_max / 2),
+                entry_bytes_max: request_bytes_max.saturating_mul(2),
+            },
         };
         if let Err(error) = splitter.run() {
             // The receiver is gone if the write was given up.
@@ -52,7 +55,7 @@ struct Splitter<'a> {
     command: &'static str,
     items: Vec<Vec<u8>>,
     item_bytes: usize,
-    skeleton_bytes_max: usize,
+    stream_limits: stream::Limits,
 }
 
 impl Splitter<'_> {
@@ -60,7 +63,7 @@ impl Splitter<'_> {
         let Put { key, expires_at_ms, value, .. } = *self.put;
         match value {
             Value::Payload(payload) if stream::is_stream(payload) => {
-                stream::write(key, payload, self.skeleton_bytes_max, &mut |args| self.push(args))?;
+                stream::write(key, payload, self.stream_limits, &mut |args| self.push(args))?;
             }
             Value::Payload(payload) => {
                 self.push(&[b"DEL", key])?;

@@ -20,6 +20,16 @@ const GROUP_BYTES: usize = 50;
 const CONSUMER_BYTES: usize = 30;
 const PENDING_BYTES: usize = 49;
 
+/// What a name or a value of an entry counts for, beside its bytes. It bounds their number, because each is held several times.
+const ITEM_BYTES: usize = 256;
+
+/// What the target takes.
+#[derive(Clone, Copy)]
+pub(super) struct Limits {
+    pub(super) skeleton_bytes_max: usize,
+    pub(super) entry_bytes_max: usize,
+}
+
 type Emit<'a> = dyn FnMut(&[&[u8]]) -> Result<(), LoadError> + 'a;
 
 pub(super) fn is_stream(payload: &[u8]) -> bool {
@@ -32,14 +42,15 @@ pub(super) fn is_stream(payload: &[u8]) -> bool {
     is_stream
 }
 
-/// Emits the commands that replace `key` with the stream in `payload`. A damaged payload fails before the first.
+/// Emits the commands that replace `key` with the stream in `payload`. A damaged payload fails before the first, and so does one
+/// with an entry that is too long for a request.
 pub(super) fn write(
     key: &[u8],
     payload: &[u8],
-    skeleton_bytes_max: usize,
+    limits: Limits,
     emit: &mut Emit<'_>,
 ) -> Result<(), LoadError> {
-    let mut outline = Outline::read(payload)?;
+    let mut outline = Outline::read(payload, limits.entry_bytes_max)?;
     // The skeleton gets the oldest kind that holds it, so a server that reads the payload reads that too.
     let version =
         if payload[0] == KIND_WITHOUT_ACTIVE_TIMES { rdb::VERSION } else { rdb::VERSION_WITH_RELEASES };
@@ -52,7 +63,7 @@ pub(super) fn write(
             Ok(())
         })?;
     }
-    let skeleton = outline.take_skeleton(&deleted, skeleton_bytes_max);
+    let skeleton = outline.take_skeleton(&deleted, limits.skeleton_bytes_max);
     let mut skeleton_payload = Vec::new();
     rdb::save_for(version, Value::Stream(&skeleton), &mut skeleton_payload);
     emit(&[b"RESTORE", key, b"0", &skeleton_payload, b"REPLACE"])?;
@@ -86,12 +97,21 @@ struct Consumer {
 }
 
 impl Outline {
-    fn read(payload: &[u8]) -> Result<Self, LoadError> {
+    fn read(payload: &[u8], entry_bytes_max: usize) -> Result<Self, LoadError> {
         let mut outline = Self::default();
+        let mut entry_bytes = 0;
         each_part(payload, |part| {
             match part {
-                StreamPart::Field(..) => {}
-                StreamPart::Entry(id) => outline.first_id = outline.first_id.or(Some(id)),
+                StreamPart::Field(name, value) => {
+                    entry_bytes += name.len() + value.len() + 2 * ITEM_BYTES;
+                    if entry_bytes > entry_bytes_max {
+                        return Err(LoadError::TooLong);
+                    }
+                }
+                StreamPart::Entry(id) => {
+                    entry_bytes = 0;
+                    outline.first_id = outline.first_id.or(Some(id));
+                }
                 // `XSETID` refuses a deleted id above the last id.
                 StreamPart::Header(header) => {
                     let max_deleted_id = header.max_deleted_id.min(header.last_id);

@@ -1,11 +1,13 @@
 //! `restore`: loads a backup into a lone node or a cluster of any size.
 
 mod definitions;
+mod source;
 mod verify;
 
 use std::cell::Cell;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow, bail};
@@ -15,13 +17,15 @@ use clap::Args;
 use serde::Serialize;
 
 use self::definitions::{restore_modes, restore_settings, restore_users};
-use self::verify::{Backup, BackupFile};
+use self::source::Source;
+use self::verify::{Backup, BackupFile, check_digests};
 use crate::connect::ask::Target;
 use crate::connect::code::Code;
-use crate::data::archive;
 use crate::data::backup::create::write_into;
 use crate::data::backup::manifest::Manifest;
 use crate::data::loader::{Batch, Destination, Outcome, Pipeline, REPLACE_HELP, Sink, Tally, Value};
+use crate::data::storage::Place;
+use crate::data::storage::seal::{Identities, IdentityArgs};
 use crate::progress_bar::{ProgressBar, Work};
 use crate::signal::unless_stopped;
 use crate::{Format, Verdict, human, time};
@@ -33,14 +37,17 @@ const REFUSALS_SHOWN: usize = 20;
 /// Arguments of `restore`.
 #[derive(Debug, Args)]
 pub struct RestoreArgs {
-    /// The directory that `backup` or `archive` has written
-    #[arg(value_name = "DIR")]
+    /// What `backup` or `archive` has written. For a repository, add /latest or a backup's name, or give --to
+    #[arg(value_name = "DIR|URL")]
     directory: PathBuf,
+
+    #[command(flatten)]
+    identity: IdentityArgs,
 
     #[arg(long, help = REPLACE_HELP)]
     replace: bool,
 
-    /// Restore an archive's last moment before this time, such as 2026-03-01T14:05:00Z, '2026-03-01 15:05' or '10m ago'
+    /// Restore the last moment of an archive or a repository before this time, such as 2026-03-01T14:05:00Z, '2026-03-01 15:05' or '10m ago'
     #[arg(long, value_name = "TIME", value_parser = time::parse_time)]
     to: Option<u64>,
 
@@ -55,7 +62,7 @@ pub struct RestoreArgs {
     #[arg(long)]
     settings: bool,
 
-    /// Only check the files, and list the times that an archive covers; no node is contacted
+    /// Only check the files, and list the times and the flushes of an archive; no node is contacted
     #[arg(long, conflicts_with_all = ["replace", "users", "settings"])]
     check: bool,
 
@@ -100,35 +107,42 @@ struct Report<'a> {
 pub async fn run(target: &Target, args: &RestoreArgs) -> Result<Verdict> {
     let format = Format::of(args.json);
     let started = Instant::now();
-    let directory = &args.directory;
-    if !archive::is_archive(directory) {
-        if args.to.is_some() {
-            Manifest::read(directory).map_err(nothing_written)?;
-            bail!(
-                "{} is a backup, which has one moment. --to needs the directory of an archive. Nothing was written",
-                directory.display()
-            );
-        }
-        return restore(target, args, directory, started).await;
-    }
-    if args.check && args.to.is_none() {
-        return archive::check(directory, format);
-    }
-    if !args.check {
+    let identities = Arc::new(args.identity.read()?);
+    let source = Source::find(&args.directory, args.to).map_err(nothing_written)?;
+    if !args.check && matches!(source, Source::Archive(_) | Source::Moment(_)) {
         args.check_empty(&Destination::connect(target).await?).await?;
     }
-    let point = archive::Point::find(directory, args.to).map_err(nothing_written)?;
+    let point = match source {
+        Source::Backup(place) => return restore(target, args, &place, &identities, started).await,
+        Source::ChosenBackup(place) => {
+            let unix_ms = Manifest::read(&place).map_err(nothing_written)?.time_ms();
+            format.progress(&format!("chose the backup {place}, of {}", time::show(unix_ms)));
+            return restore(target, args, &place, &identities, started).await;
+        }
+        Source::Archive(archive) if args.check && args.to.is_none() => {
+            return archive.coverage(&identities)?.report(format);
+        }
+        Source::Archive(archive) => archive.point(args.to).map_err(nothing_written)?,
+        Source::Moment(point) => point,
+    };
     format.progress(&point.describe(args.to));
     let temporary = tempfile::tempdir().context("cannot make a temporary directory: set TMPDIR")?;
-    let snapshot = point.read(temporary.path()).map_err(nothing_written)?;
+    let snapshot = point.read(temporary.path(), &identities).map_err(nothing_written)?;
     format.warnings(&snapshot.notes);
-    unless_stopped(Box::pin(write_into(temporary.path(), &snapshot))).await.map_err(nothing_written)?;
+    let place = Place::Local(temporary.path().into());
+    unless_stopped(Box::pin(write_into(&place, &snapshot))).await.map_err(nothing_written)?;
     drop(snapshot);
-    restore(target, args, temporary.path(), started).await
+    restore(target, args, &place, &identities, started).await
 }
 
-/// `directory` has a backup.
-async fn restore(target: &Target, args: &RestoreArgs, directory: &Path, started: Instant) -> Result<Verdict> {
+/// `place` has a backup.
+async fn restore(
+    target: &Target,
+    args: &RestoreArgs,
+    place: &Place,
+    identities: &Arc<Identities>,
+    started: Instant,
+) -> Result<Verdict> {
     let format = Format::of(args.json);
     let shown = args.directory.display();
     let report = |backup, tally| Report {
@@ -138,7 +152,16 @@ async fn restore(target: &Target, args: &RestoreArgs, directory: &Path, started:
         backup,
     };
     if args.check {
-        let manifest = Backup::verify(directory)?.manifest;
+        let manifest = Manifest::read(place)?;
+        let manifest = if manifest.is_encrypted() && identities.is_empty() {
+            format.warnings(&[
+                "it is encrypted, so only its digests are checked. With --identity, the check also reads it"
+                    .into(),
+            ]);
+            check_digests(place, &manifest).map(|()| manifest)?
+        } else {
+            Backup::verify(place, identities)?.manifest
+        };
         format.text(format!("{shown} is a complete backup of {}", manifest.contents.describe()));
         manifest
             .moment_ms
@@ -148,11 +171,11 @@ async fn restore(target: &Target, args: &RestoreArgs, directory: &Path, started:
         return Ok(Verdict::Good);
     }
     // The quick checks come first, because reading a big backup takes minutes.
-    Manifest::read(directory).map_err(nothing_written)?;
+    Manifest::read(place).map_err(nothing_written)?;
     let destination = Destination::connect(target).await?;
     args.check_empty(&destination).await?;
     let Backup { manifest, data, coordination, revisions, users, last_database } =
-        Backup::verify(directory).map_err(nothing_written)?;
+        Backup::verify(place, identities).map_err(nothing_written)?;
     for (is_wanted, is_there, what) in
         [(args.users, users.is_some(), "users"), (args.settings, manifest.settings.is_some(), "settings")]
     {

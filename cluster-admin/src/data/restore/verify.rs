@@ -1,8 +1,8 @@
-//! Checks a backup directory completely, so that a restore writes nothing from a bad one.
+//! Checks a backup completely, so that a restore writes nothing from a bad one.
 
 use std::fs::File;
 use std::io::{BufReader, Read, Seek as _};
-use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use carousel_commands::REVISION_FLOOR_MAX;
@@ -10,7 +10,11 @@ use carousel_protocol::SlotId;
 use carousel_protocol::text::printable;
 use carousel_store::rdb::file::{FileReader, Record};
 
-use crate::data::backup::manifest::{COORDINATION, DATA, MANIFEST, Manifest, REVISION_FIELD, Summing, USERS};
+use crate::data::backup::manifest::{
+    COORDINATION, DATA, DEFINITIONS, MANIFEST, Manifest, REVISION_FIELD, USERS, sealed_name,
+};
+use crate::data::storage::Place;
+use crate::data::storage::seal::Identities;
 use crate::progress_bar::{ProgressBar, Work};
 
 const READ_BUFFER_BYTES: usize = 256 << 10;
@@ -33,23 +37,51 @@ pub struct Backup {
     pub last_database: u64,
 }
 
-/// An RDB file of a backup. It stays open, so that what is loaded is what was checked.
+/// A file of a backup. It stays open, so that what is loaded is what was checked.
 pub struct BackupFile {
     file: File,
-    path: PathBuf,
+    name: String,
+    form: Form,
+    identities: Arc<Identities>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Form {
+    /// Version 1.
+    Plain,
+    Compressed,
+    Encrypted,
+}
+
+/// Checks that each file has the length and the digest that the manifest gives.
+pub fn check_digests(backup: &Place, manifest: &Manifest) -> Result<()> {
+    manifest.files.iter().try_for_each(|(name, listed)| listed.open(&backup.join(name)).map(drop))
 }
 
 impl Backup {
-    /// Reads and checks all files in `directory`.
+    /// Reads and checks all files.
     ///
     /// # Errors
     /// The first fault, with its file and, where it is known, its offset.
-    pub fn verify(directory: &Path) -> Result<Self> {
-        let manifest = Manifest::read(directory)?;
+    pub fn verify(backup: &Place, identities: &Arc<Identities>) -> Result<Self> {
+        let public = Manifest::read(backup)?;
+        let find = |name| BackupFile::open(backup, name, &public, identities);
+        let unlisted = |name| format!("{} is damaged: it does not list {name}", backup.join(MANIFEST));
+        let open = |name| find(name)?.with_context(|| unlisted(name));
+        // First, because it is short and shows whether a key fits.
+        let manifest = match public.version {
+            1 => public.clone(),
+            _ => {
+                let whole: Manifest =
+                    serde_json::from_slice(&open(DEFINITIONS)?.read_all()?).context(DEFINITIONS)?;
+                Manifest { files: public.files.clone(), contents: public.contents.clone(), ..whole }
+            }
+        };
         let mut keys = 0;
         let mut libraries = 0;
         let mut last_database = 0;
-        let data = BackupFile::verify(directory, DATA, &manifest, |record| {
+        let data = open(DATA)?;
+        data.verify(manifest.contents.keys, |record| {
             match record {
                 Record::Key(entry) => (keys, last_database) = (keys + 1, entry.database.max(last_database)),
                 Record::Library(_) => libraries += 1,
@@ -59,7 +91,8 @@ impl Backup {
         })?;
         let mut versioned_keys = 0;
         let mut revisions = Vec::new();
-        let coordination = BackupFile::verify(directory, COORDINATION, &manifest, |record| {
+        let coordination = open(COORDINATION)?;
+        coordination.verify(manifest.contents.versioned_keys, |record| {
             match record {
                 Record::Key(_) => versioned_keys += 1,
                 Record::Aux { name: REVISION_FIELD, value } => {
@@ -78,20 +111,10 @@ impl Backup {
             ensure!(
                 listed == found,
                 "{} is damaged: it lists {listed} {what}, but the backup has {found}",
-                directory.join(MANIFEST).display()
+                backup.join(MANIFEST)
             );
         }
-        let read_users = |listed| {
-            let path = directory.join(USERS);
-            let users = std::fs::read(&path).with_context(|| format!("cannot read {}", path.display()))?;
-            ensure!(
-                &Summing::new(&users[..]).finish()? == listed,
-                "{} is damaged or from another backup",
-                path.display()
-            );
-            Ok(users)
-        };
-        let users = manifest.files.get(USERS).map(read_users).transpose()?;
+        let users = find(USERS)?.map(|file| file.read_all()).transpose()?;
         Ok(Self { manifest, data, coordination, revisions, users, last_database })
     }
 }
@@ -103,80 +126,84 @@ fn parse_revision(value: &[u8]) -> Option<(SlotId, u64)> {
 }
 
 impl BackupFile {
-    fn verify(
-        directory: &Path,
+    /// Checks its digest. `None` if the manifest does not list it.
+    fn open(
+        backup: &Place,
         name: &str,
         manifest: &Manifest,
-        mut visit: impl FnMut(Record<'_>) -> Result<()>,
-    ) -> Result<Self> {
-        let path = directory.join(name);
-        let shown = path.display();
-        let Some(listed) = manifest.files.get(name) else {
-            bail!("{} is damaged: it does not list {name}", directory.join(MANIFEST).display());
+        identities: &Arc<Identities>,
+    ) -> Result<Option<Self>> {
+        let forms = [
+            (Form::Plain, name.into()),
+            (Form::Compressed, sealed_name(name, false)),
+            (Form::Encrypted, sealed_name(name, true)),
+        ];
+        let Some((form, name)) = forms.into_iter().find(|(_, name)| manifest.files.contains_key(name)) else {
+            return Ok(None);
         };
-        let unreadable = || format!("cannot read {shown}");
-        let file = File::open(&path).with_context(unreadable)?;
-        let bytes = file.metadata().with_context(unreadable)?.len();
-        if bytes < listed.bytes {
-            bail!("{shown} is truncated: it ends at offset {bytes}, and should have {} bytes", listed.bytes);
+        let place = backup.join(&name);
+        let file = manifest.files[&name].open(&place)?;
+        Ok(Some(Self { file, name: place.to_string(), form, identities: identities.clone() }))
+    }
+
+    /// Its content, from the start.
+    fn content(&self) -> Result<Box<dyn Read + Send>> {
+        let file = self.file.try_clone().and_then(|mut file| file.rewind().map(|()| file));
+        let file = file.with_context(|| format!("cannot read {}", self.name))?;
+        match self.form {
+            Form::Plain => Ok(Box::new(file)),
+            sealed => self.identities.unseal(file, sealed == Form::Encrypted, &self.name),
         }
-        if bytes > listed.bytes {
-            bail!("{shown} is damaged: it should end at offset {}, and has {bytes} bytes", listed.bytes);
-        }
-        let mut summing = Summing::new(&file);
+    }
+
+    fn read_all(&self) -> Result<Vec<u8>> {
+        let mut bytes = Vec::new();
+        self.content()?.read_to_end(&mut bytes).with_context(|| format!("cannot read {}", self.name))?;
+        Ok(bytes)
+    }
+
+    /// Reads all records of an RDB file, which should have about so many.
+    fn verify(&self, expected: u64, mut visit: impl FnMut(Record<'_>) -> Result<()>) -> Result<()> {
+        let name = &self.name;
         let bar = ProgressBar::new(Work::Copy);
-        let mut records = Records::new(&mut summing, &path)?;
+        let mut records = self.records()?;
         let mut count = 0_u64;
         while let Some(record) = records.next_record()? {
             if let Record::Unsupported { key, type_name, .. } = record {
                 let key = printable(key);
-                bail!("{shown}: key '{key}' has the type {type_name}, which this version does not support");
+                bail!("{name}: key '{key}' has the type {type_name}, which this version does not support");
             }
-            visit(record).with_context(|| shown.to_string())?;
+            visit(record).with_context(|| name.clone())?;
             count += 1;
             if count.is_multiple_of(RECORDS_PER_UPDATE) {
-                bar.show_count(records.reader.offset(), bytes, || format!("checking {name}"));
+                bar.show_count(count, expected.max(count), || "checking the backup".into());
             }
         }
-        drop(records);
-        let found = summing.finish().with_context(unreadable)?;
-        ensure!(
-            found == *listed,
-            "{shown} is damaged or from another backup: its SHA-256 is {}, and the manifest says {}",
-            found.sha256,
-            listed.sha256
-        );
-        Ok(Self { file, path })
+        Ok(())
     }
 
-    /// Reads it again from the start.
+    /// Reads an RDB file from the start.
     ///
     /// # Errors
     /// It has changed, or cannot be read.
-    pub fn records(&self) -> Result<Records<'_, &File>> {
-        let mut file = &self.file;
-        file.rewind().with_context(|| format!("cannot read {}", self.path.display()))?;
-        Records::new(file, &self.path)
+    pub fn records(&self) -> Result<Records<'_>> {
+        let reader = FileReader::new(BufReader::with_capacity(READ_BUFFER_BYTES, self.content()?));
+        Ok(Records { reader: reader.with_context(|| self.name.clone())?, name: &self.name })
     }
 }
 
 /// A reader of an RDB file whose errors name it.
-pub struct Records<'a, R> {
-    reader: FileReader<BufReader<R>>,
-    path: &'a Path,
+pub struct Records<'a> {
+    reader: FileReader<BufReader<Box<dyn Read + Send>>>,
+    name: &'a str,
 }
 
-impl<'a, R: Read> Records<'a, R> {
-    fn new(input: R, path: &'a Path) -> Result<Self> {
-        let reader = FileReader::new(BufReader::with_capacity(READ_BUFFER_BYTES, input));
-        Ok(Self { reader: reader.with_context(|| path.display().to_string())?, path })
-    }
-
+impl Records<'_> {
     /// The next record; `None` at the end of an intact file.
     ///
     /// # Errors
     /// The file is damaged or cannot be read.
     pub fn next_record(&mut self) -> Result<Option<Record<'_>>> {
-        self.reader.next_record().with_context(|| self.path.display().to_string())
+        self.reader.next_record().with_context(|| self.name.to_owned())
     }
 }

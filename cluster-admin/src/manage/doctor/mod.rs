@@ -67,6 +67,7 @@ pub async fn run(target: &Target, args: &DoctorArgs) -> Result<Verdict> {
     let mut report = Report::default();
     let nodes = observe::all(target, status, &mut report).await;
     check_health(&health, &target.node, &mut report);
+    report.notes.extend(super::stored_moments::lines(&health));
     check_nodes(&nodes, &mut report);
     compression::check(target, &nodes, &mut report).await;
     if health.is_standalone

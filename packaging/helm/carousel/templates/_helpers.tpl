@@ -158,3 +158,41 @@ volumes:
   "tls.enabled" (toString .Values.tls.enabled)
   | toJson }}
 {{- end }}
+
+{{/* The repository in a bucket, or nothing. An upgrade with --reuse-values may lack `bucket`. */}}
+{{- define "carousel.bucketUrl" -}}
+{{ (.Values.bucket).url | default "" | trimSuffix "/" }}
+{{- end }}
+
+{{/* The fields of a pod that uses the bucket. */}}
+{{- define "carousel.bucketPod" -}}
+{{ include "carousel.pod" . }}
+{{- with (.Values.bucket).serviceAccount }}
+serviceAccountName: {{ quote . }}
+{{- end }}
+{{- end }}
+
+{{/* The fields of a container that moves data between the cluster and a bucket or a claim. */}}
+{{- define "carousel.dataContainer" -}}
+{{ include "carousel.container" . }}
+env:
+  {{- include "carousel.env" . | nindent 2 }}
+  - name: CAROUSEL_NODE
+    value: {{ include "carousel.name" . }}.{{ .Release.Namespace }}.svc:6379
+  {{- with (.Values.bucket).encryptTo }}
+  - { name: CAROUSEL_ENCRYPT_TO, value: {{ join "," . | quote }} }
+  {{- end }}
+{{- with (.Values.bucket).existingSecret }}
+envFrom:
+  - secretRef: { name: {{ quote . }} }
+{{- end }}
+resources: {{ toJson .Values.adminResources }}
+terminationMessagePolicy: FallbackToLogsOnError
+{{- end }}
+
+{{/* With local reads, a Service prefers the nodes in its client's zone. */}}
+{{- define "carousel.zoneLocal" -}}
+{{- if has (get (.Values.settings | default dict) "local-reads" | toString | lower) (list "yes" "true") }}
+  trafficDistribution: PreferClose
+{{- end }}
+{{- end }}

@@ -16,23 +16,27 @@ spec:
           labels:
             {{- include "carousel.labels" (list . "backup") | nindent 12 }}
         spec:
-          {{- include "carousel.pod" . | nindent 10 }}
+          {{- $url := include "carousel.bucketUrl" . }}
+          {{- include "carousel.bucketPod" . | nindent 10 }}
           # Each attempt is a new pod, and so has a new directory.
           restartPolicy: Never
           containers:
             - name: backup
-              {{- include "carousel.container" . | nindent 14 }}
+              {{- include "carousel.dataContainer" . | nindent 14 }}
+              {{- if $url }}
+              command: [cluster-admin, backup, {{ quote $url }}, --keep, {{ .Values.backup.keep | default "14d" | quote }}]
+              {{- else }}
               command: [cluster-admin, backup, /backups/$(POD_NAME)]
-              env:
-                {{- include "carousel.env" . | nindent 16 }}
-                - name: CAROUSEL_NODE
-                  value: {{ include "carousel.name" . }}.{{ .Release.Namespace }}.svc:6379
-              resources: {{ toJson .Values.adminResources }}
+              {{- end }}
               volumeMounts:
+                {{- if not $url }}
                 - { name: backups, mountPath: /backups }
+                {{- end }}
                 {{- include "carousel.mounts" . | nindent 16 }}
           volumes:
+            {{- if not $url }}
             - name: backups
               persistentVolumeClaim: { claimName: {{ quote .Values.backup.existingClaim }} }
+            {{- end }}
             {{- include "carousel.volumes" . | nindent 12 }}
 {{- end }}

@@ -18,8 +18,15 @@
 {{- if and .Values.tls.enabled (not .Values.tls.existingSecret) }}
   {{- fail "tls.enabled needs tls.existingSecret." }}
 {{- end }}
-{{- if and .Values.backup.enabled (not .Values.backup.existingClaim) }}
-  {{- fail "backup.enabled needs backup.existingClaim." }}
+{{- $bucket := include "carousel.bucketUrl" . }}
+{{- if and .Values.backup.enabled (not (or .Values.backup.existingClaim $bucket)) }}
+  {{- fail "backup.enabled needs backup.existingClaim or bucket.url." }}
+{{- end }}
+{{- if and (.Values.archive).enabled (not $bucket) }}
+  {{- fail "archive.enabled needs bucket.url." }}
+{{- end }}
+{{- if and $bucket (hasPrefix (printf "%s/" $bucket) (printf "%s/" ((.Values.restore).from | default ""))) }}
+  {{- fail "restore.from is inside bucket.url. Give the new release a repository of its own." }}
 {{- end }}
 
 {{- $announcesShards := get (.Values.settings | default dict) "announce-shards" | toString | lower }}

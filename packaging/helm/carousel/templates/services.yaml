@@ -22,6 +22,7 @@ metadata:
   labels:
     {{- include "carousel.labels" (list . "client") | nindent 4 }}
 spec:
+  {{- include "carousel.zoneLocal" . }}
   selector:
     {{- include "carousel.selector" (list . "node") | nindent 4 }}
   ports:
@@ -38,6 +39,7 @@ metadata:
   {{- end }}
 spec:
   type: {{ .Values.proxy.serviceType }}
+  {{- include "carousel.zoneLocal" . }}
   selector:
     {{- include "carousel.selector" (list . "node") | nindent 4 }}
   ports:

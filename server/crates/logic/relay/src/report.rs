@@ -51,6 +51,8 @@ pub enum Event {
     DeniedInScript { user: String, command: OwnedCommand },
     /// A script has read a key that it has not declared.
     Read(SlotId, Blob),
+    /// For the audit log. A node of 0.6.0 cannot read it.
+    Audited { command: String, database: u16, outcome: String },
 }
 
 impl Event {
@@ -97,6 +99,7 @@ impl Report {
                 Event::Shown { command, .. } | Event::DeniedInScript { command, .. } => {
                     command.memory_bytes()
                 }
+                Event::Audited { command, .. } => command.len(),
                 Event::Slow { args, .. } => args.iter().map(|arg| size_of_val(arg) + arg.len()).sum(),
             };
         if !self.is_incomplete {

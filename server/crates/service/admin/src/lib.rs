@@ -3,6 +3,7 @@
 #![allow(missing_docs, reason = "only the server uses this crate, and obvious items have no comment")]
 
 mod acl;
+pub mod audit;
 mod client;
 pub mod cluster;
 pub(crate) mod commands;

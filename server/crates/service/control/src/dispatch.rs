@@ -75,6 +75,7 @@ impl Control {
             ControlRequest::PauseStandby => json(Box::pin(self.pause_standby()).await?),
             ControlRequest::Indexes(change) => Box::pin(self.change_indexes(change)).await,
             ControlRequest::FeedSources => json(self.feed_sources()?),
+            ControlRequest::BackedUp(unix_ms) => json(Box::pin(self.note_backup(unix_ms)).await),
             ControlRequest::Cut(reached) => json(Box::pin(self.cut(reached, false, false)).await?),
             ControlRequest::CutWithLayout(reached) => json(Box::pin(self.cut(reached, true, false)).await?),
             ControlRequest::CutWithRules(reached, with_layout) => {

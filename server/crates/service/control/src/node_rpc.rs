@@ -22,6 +22,7 @@ use tokio::sync::mpsc;
 
 use crate::controller::Input;
 use crate::healing::witnesses::{LogEnds, Witness};
+use crate::persistence::stored_moments::StoredMoments;
 use crate::report::activity::full_bytes;
 use crate::report::activity::{Activity, activity_here};
 use crate::report::durability::DiskReport;
@@ -116,6 +117,8 @@ pub enum NodeRequest {
     LostMessages(crate::clients::lost_messages::Notice),
     /// May a cluster client be in the middle of a scan that has reached you? Answer once you have the map of this version.
     IsScanned(u64),
+    /// These moments are in a backup and an archive. Do you know of later ones?
+    StoredMoments(StoredMoments),
 }
 
 /// The answer.
@@ -185,6 +188,8 @@ pub enum NodeReply {
     Disk(DiskReport),
     /// To [`NodeRequest::IsScanned`].
     IsScanned(bool),
+    /// To [`NodeRequest::StoredMoments`].
+    StoredMoments(StoredMoments),
 }
 
 /// The sum of [`carousel_shard::view::Stats::slots_safe_without`] over a node's shards.
@@ -253,6 +258,7 @@ pub(super) fn node_handler(
                     witness.note(&view.map().state, from, ends);
                     NodeReply::Noted
                 }
+                Ok(NodeRequest::StoredMoments(theirs)) => NodeReply::StoredMoments(theirs.merge_into(view)),
                 Ok(NodeRequest::Disk) => NodeReply::Disk(DiskReport::of(view)),
                 Ok(NodeRequest::LostMessages(notice)) => {
                     crate::clients::lost_messages::take_notice(view, notice);

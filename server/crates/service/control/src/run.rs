@@ -302,6 +302,7 @@ async fn run_until_stopped(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDi
     spawn(control.clone().tell_of_lost_messages());
     spawn(control.clone().watch_scans());
     spawn(control.clone().scrub());
+    spawn(crate::persistence::stored_moments::keep_note(view.clone()));
     spawn(crate::report::durability::sample_sync_times(view.clone()));
     spawn(control.clone().keep_settings());
     spawn(control.clone().follow_secret());

@@ -123,8 +123,8 @@ pub struct NodeView {
     pub latency: LatencyMonitor,
     /// Switched off by `DEBUG SET-ACTIVE-EXPIRE 0`: keys whose time has come stay until somebody asks for them.
     pub expires_actively: AtomicBool,
-    /// By follower (archive, standby): the last moment that it has reported to this node, or 0.
-    pub followed_unix_ms: [AtomicU64; 2],
+    /// By follower (archive, standby, backup): the last moment that this node knows it to have stored, or 0.
+    pub followed_unix_ms: [AtomicU64; 3],
     /// When the last read lease ends that a shard has granted, on the monotonic clock. A returned lease counts until its end.
     read_leases_end_ns: AtomicU64,
     /// How far the log of each shard is written and synced, while it keeps one.

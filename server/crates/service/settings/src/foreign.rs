@@ -138,7 +138,6 @@ const BY_QUORUM: &str = "each write waits for the cluster's write quorum instead
 const LOG_END: &str =
     "an incomplete record at the end of the log is dropped, and other damage stops the start";
 const ONE_ADDRESS: &str = "use cluster-announce-ip or cluster-announce-hostname";
-const ONE_LOG_FORMAT: &str = "the log has one format";
 const OOM_SCORE: &str = "set OOMScoreAdjust in the systemd unit, or start the node with choom";
 const BY_MAXMEMORY: &str = "the buffers between nodes are sized by maxmemory";
 const NO_RDMA: &str = "RDMA is not supported";
@@ -223,8 +222,12 @@ pub const FOREIGN: &[ForeignSetting] = &[
     row("list-max-ziplist-value", "64", Memory(0, LONG)),
     refused("loadmodule", "", "modules are not supported").fixed(),
     row("locale-collate", "", Text),
-    not_done("log-format", "legacy", OneOf(&["legacy", "logfmt", "json"]), ONE_LOG_FORMAT),
-    not_done("log-timestamp-format", "legacy", OneOf(&["legacy", "iso8601", "milliseconds"]), ONE_LOG_FORMAT),
+    not_done(
+        "log-timestamp-format",
+        "legacy",
+        OneOf(&["legacy", "iso8601", "milliseconds"]),
+        "times have one format",
+    ),
     row("lookahead", "16", Integer(1, INT)),
     row("lua-enable-deprecated-api", "no", YesNo),
     row("lua-enable-insecure-api", "no", YesNo),

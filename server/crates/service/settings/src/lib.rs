@@ -210,6 +210,8 @@ with_blank! {
         pub list_max_listpack_size: i64,
         /// Least level that is logged.
         pub loglevel: LogLevel = LogLevel::Notice,
+        /// The form of a line of the log.
+        pub log_format: LogFormat = LogFormat::Legacy,
         /// Log file; empty for standard output.
         pub logfile: String,
         /// Milliseconds that a request for a slot that is being handed over is parked, on its old and on its new primary.
@@ -677,6 +679,18 @@ choice! {
         AllChannels = "allchannels",
         /// None.
         ResetChannels = "resetchannels",
+    }
+}
+
+choice! {
+    /// The form of a line of the log, in Valkey's words.
+    LogFormat {
+        /// A time, a level, a text, and pairs of names and values.
+        Legacy = "legacy",
+        /// The same.
+        Logfmt = "logfmt",
+        /// One JSON object.
+        Json = "json",
     }
 }
 

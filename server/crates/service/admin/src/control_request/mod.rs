@@ -172,7 +172,9 @@ pub enum ControlRequest {
     FeedSources,
     /// `CAROUSEL CUT [ARCHIVE | STANDBY unix-ms]`, with the last moment that the caller has stored
     Cut(Option<(Follower, u64)>),
-    /// The same with `LAYOUT` at its end
+    /// `CAROUSEL CUT BACKED-UP unix-ms`: a backup of this moment is complete. It takes no cut.
+    BackedUp(u64),
+    /// As [`Self::Cut`], with `LAYOUT` at its end
     CutWithLayout(Option<(Follower, u64)>),
     /// Either of those with `RULES` at its end, and whether it has `LAYOUT`
     CutWithRules(Option<(Follower, u64)>, bool),
@@ -218,13 +220,15 @@ pub enum ControlRequest {
     },
 }
 
-/// What takes cuts periodically.
+/// What stores moments of the cluster elsewhere.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Follower {
     /// `cluster-admin archive`
     Archive,
     /// `cluster-admin standby`
     Standby,
+    /// `cluster-admin backup`
+    Backup,
 }
 
 /// The options of `CAROUSEL REMOVENODE`.
@@ -396,6 +400,9 @@ impl ControlRequest {
                     parse_follower(&words[..words.len() - usize::from(with_layout)])?,
                     with_layout,
                 ))
+            }
+            [word, unix_ms] if is(sub, "CUT") && word.eq_ignore_ascii_case("BACKED-UP") => {
+                unix_ms.parse().map(Self::BackedUp).map_err(|_| "ERR syntax error".into())
             }
             [] | [_, _] if is(sub, "CUT") => parse_follower(&rest).map(Self::Cut),
             [words @ .., last] if is(sub, "CUT") && last.eq_ignore_ascii_case("LAYOUT") => {

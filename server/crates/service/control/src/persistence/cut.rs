@@ -1,7 +1,6 @@
 //! Coordinates [cuts](carousel_shard::feed::cut), and lists the shards that have feeds.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use carousel_admin::control_request::Follower;
@@ -20,6 +19,7 @@ use tokio::time::{Instant, sleep};
 use crate::error::{RequestError, Result};
 use crate::node_rpc::{NodeReply, NodeRequest, ask};
 use crate::persistence::error::CutError;
+use crate::persistence::stored_moments::note_stored;
 use crate::run::Control;
 use crate::tasks::join_all;
 
@@ -112,13 +112,7 @@ impl Control {
         knows_rules: bool,
     ) -> Result<CutWithRules> {
         if let Some((follower, unix_ms)) = reached {
-            // A moment in the future is from a clock that has been corrected since.
-            let later = |known: u64| (unix_ms > known || known > now().unix_ms).then_some(unix_ms);
-            let _ = self.view.followed_unix_ms[follower as usize].fetch_update(
-                Ordering::Relaxed,
-                Ordering::Relaxed,
-                later,
-            );
+            note_stored(&self.view, follower, unix_ms);
         }
         let mut last = None;
         for patience_ms in PATIENCE_MS {

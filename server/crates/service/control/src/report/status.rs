@@ -46,12 +46,13 @@ struct Draft {
 impl Control {
     pub(crate) async fn status(&self) -> WithDatabases<HealthReport> {
         let state = self.group.state().borrow().clone();
-        let (draft, failed_logs, move_pace, figures, disks) = tokio::join!(
+        let (draft, failed_logs, move_pace, figures, disks, stored) = tokio::join!(
             self.report(),
             self.failed_logs(),
             self.move_pace(),
             self.database_figures(&state),
-            self.disk_reports(&state)
+            self.disk_reports(&state),
+            Box::pin(self.exchange_stored_moments())
         );
         let Draft { report, mut notes, answering, filling, full_bytes, keys_to_compress, local_reads } =
             draft;
@@ -65,6 +66,8 @@ impl Control {
         health.full_bytes = full_bytes;
         health.compression_pending_keys = keys_to_compress;
         health.local_reads = local_reads;
+        health.last_backup = stored.backup();
+        health.last_archived = stored.archive();
         health.is_standalone = state.databases.is_standalone;
         health.mode_change = state.databases.change.as_ref().map(|change| change.status());
         self.add_problems(&mut health, answering, STATS_TIMEOUT).await;

@@ -28,6 +28,8 @@ pub(crate) enum Note {
     ListDepth,
     /// The node has compressed at some time, so its logs may have data that fits only compressed. Holds `yes`.
     HasCompressed,
+    /// The moments of the last backup and of the archive. Holds them as JSON.
+    StoredMoments,
 }
 
 impl Note {
@@ -42,6 +44,7 @@ impl Note {
             Self::Compression => "compress-values",
             Self::ListDepth => "list-compress-depth",
             Self::HasCompressed => "has-compressed",
+            Self::StoredMoments => "stored-moments",
         }
     }
 

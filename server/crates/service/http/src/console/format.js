@@ -77,3 +77,11 @@ export function databaseNames(databases) {
   const numbers = runs.map((run) => (run.length > 2 ? `${run[0]}–${run.at(-1)}` : run.join(", ")));
   return `${databases.length === 1 ? "database" : "databases"} ${numbers.join(", ")}`;
 }
+
+/** @param {number} ms */
+export function ago(ms) {
+  const seconds = ms / 1000;
+  if (seconds < 120) return `${Math.round(seconds)} s ago`;
+  if (seconds < 7200) return `${Math.round(seconds / 60)} min ago`;
+  return seconds < 172_800 ? `${Math.round(seconds / 3600)} h ago` : `${Math.round(seconds / 86_400)} d ago`;
+}

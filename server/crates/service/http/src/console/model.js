@@ -96,6 +96,8 @@ const PROBLEMS = {
  * @property {number} slots_lacking_copy
  * @property {string[]} leaving
  * @property {string[]} notes
+ * @property {{age_ms: number}} [last_backup]
+ * @property {{age_ms: number}} [last_archived]
  *
  * @typedef {object} Overview
  * @property {string} version

@@ -2,7 +2,7 @@
 
 import { describeMove } from "./databases.js";
 import { bar, byId, fill, html, swatch } from "./dom.js";
-import { UNKNOWN, bytes, compact, count, databaseNames, duration, percent, plural, time } from "./format.js";
+import { UNKNOWN, ago, bytes, compact, count, databaseNames, duration, percent, plural, time } from "./format.js";
 import { NODES_LISTED_MAX, SLOTS, lackingCopy, shareOfLimit, size, sum } from "./model.js";
 import { receiver } from "./ring.js";
 
@@ -47,7 +47,7 @@ export function drawPanels(overview, cluster) {
   fill("quorums", [quorums]);
   fill("database-quorums", [cluster.areAllUnsharded ? quorums : ""]);
   drawNotices(overview, cluster);
-  drawTotals(cluster);
+  drawTotals(overview, cluster);
   drawMoves(overview, cluster);
   drawNodes(cluster);
   drawIndexes(overview);
@@ -105,8 +105,11 @@ export function showNotices(notices) {
   byId("more").hidden = more.length === 0;
 }
 
-/** @param {Cluster} cluster */
-function drawTotals({ members }) {
+/**
+ * @param {Overview} overview
+ * @param {Cluster} cluster
+ */
+function drawTotals({ status }, { members }) {
   const up = members.filter(({ health }) => health.tone !== "error").length;
   const totals = [
     ["Nodes up", `${up} of ${members.length}`],
@@ -120,6 +123,8 @@ function drawTotals({ members }) {
     const full = sum(compressing, ({ activity }) => activity?.service?.full_bytes ?? undefined);
     totals.push(["Data, compressed", bytes(held)], ["Data, full size", bytes(full)]);
   }
+  if (status?.last_backup) totals.push(["Last backup", ago(status.last_backup.age_ms)]);
+  if (status?.last_archived) totals.push(["Archive", ago(status.last_archived.age_ms)]);
   fill(
     "totals",
     totals.map(([name, value]) => html("div", "", html("dt", "", name), html("dd", "", value))),

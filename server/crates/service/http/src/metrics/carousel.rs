@@ -169,6 +169,10 @@ fn node(out: &mut Exposition, view: &NodeView, map: &MapView, totals: &Totals) {
             "carousel_standby_moment_timestamp_seconds",
             "The last moment that a standby has reported to this node, or 0.",
         ),
+        (
+            "carousel_backup_moment_timestamp_seconds",
+            "The moment of the last backup that this node knows of, or 0.",
+        ),
     ];
     for ((name, help), unix_ms) in followers.into_iter().zip(&view.followed_unix_ms) {
         out.gauge(name, help, unix_ms.load(std::sync::atomic::Ordering::Relaxed) / 1000);

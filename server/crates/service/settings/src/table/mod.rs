@@ -12,8 +12,8 @@ use super::spec::{Kind, SettingSpec, fixed, live};
 use super::stop::check_stop_options;
 use super::values::no_space;
 use super::{
-    AppendFsync, BULK_BYTES_MIN, CrossSlot, DebugCommand, EndpointType, EvictionPolicy, LogLevel, Pinning,
-    PubSubDefault, REDIS_VERSION, RuntimeChoice, ServerScope, listen_address, sentinel,
+    AppendFsync, BULK_BYTES_MIN, CrossSlot, DebugCommand, EndpointType, EvictionPolicy, LogFormat, LogLevel,
+    Pinning, PubSubDefault, REDIS_VERSION, RuntimeChoice, ServerScope, listen_address, sentinel,
 };
 
 /// Every setting, in the order of `docs/reference/settings.md`.
@@ -335,6 +335,8 @@ pub const TABLE: &[SettingSpec] = &[
     ),
     live("loglevel", "notice", choice!(loglevel, LogLevel))
         .doc("Lowest level of the messages that are logged."),
+    fixed("log-format", "legacy", choice!(log_format, LogFormat))
+        .doc("With `json`, each line of the log is one JSON object. `logfmt` acts as `legacy`."),
     fixed("logfile", "", text!(logfile))
         .doc("File for log messages, relative to `dir`. Empty means standard output."),
     live("handover-timeout", "250", number!(Integer, handover_timeout_ms, 1, 60_000)).unit("ms").doc(

@@ -40,9 +40,45 @@ impl<W: Write + Seek> FileWriter<W> {
     /// If the output fails.
     pub fn with_version(mut out: W, version: u16) -> io::Result<Self> {
         let start = out.stream_position()?;
+        Ok(Self { start, ..Self::begin(out, version)? })
+    }
+
+    /// Ends the file, and returns the output, positioned after it, and the file's version.
+    ///
+    /// # Errors
+    /// If the output fails.
+    pub fn finish(mut self) -> io::Result<(W, u16)> {
+        self.write_end()?;
+        let end = self.out.stream_position()?;
+        self.out.seek(SeekFrom::Start(self.start))?;
+        self.out.write_all(header(self.version).as_bytes())?;
+        self.out.seek(SeekFrom::Start(end))?;
+        self.out.flush()?;
+        Ok((self.out, self.version))
+    }
+}
+
+impl<W: Write> FileWriter<W> {
+    /// Begins a file on an output that cannot go back. So it has the newest version, whatever its values need.
+    ///
+    /// # Errors
+    /// If the output fails.
+    pub fn for_stream(out: W) -> io::Result<Self> {
+        Self::begin(out, VERSION_MAX)
+    }
+
+    /// Ends a file that [`Self::for_stream`] has begun.
+    ///
+    /// # Errors
+    /// If the output fails.
+    pub fn finish_stream(mut self) -> io::Result<W> {
+        self.write_end().map(|()| self.out)
+    }
+
+    fn begin(mut out: W, version: u16) -> io::Result<Self> {
         out.write_all(header(version).as_bytes())?;
         let sum = Digest::new(CrcAlgorithm::Crc64Redis);
-        Ok(Self { out, start, version, database: None, buffer: Vec::new(), sum, written: 0 })
+        Ok(Self { out, start: 0, version, database: None, buffer: Vec::new(), sum, written: 0 })
     }
 
     /// Adds a property of the file. Redis ignores names that it does not know.
@@ -102,27 +138,16 @@ impl<W: Write + Seek> FileWriter<W> {
         self.write(value)
     }
 
-    /// Ends the file, and returns the output, positioned after it, and the file's version.
-    ///
-    /// # Errors
-    /// If the output fails.
-    pub fn finish(mut self) -> io::Result<(W, u16)> {
+    fn write_end(&mut self) -> io::Result<()> {
         self.buffer.push(opcode::END);
         self.flush(&[])?;
-        let header = header(self.version);
         let sum = crc_fast::checksum_combine(
             CrcAlgorithm::Crc64Redis,
-            checksum(header.as_bytes()),
+            checksum(header(self.version).as_bytes()),
             self.sum.finalize(),
             self.written,
         );
-        self.out.write_all(&sum.to_le_bytes())?;
-        let end = self.out.stream_position()?;
-        self.out.seek(SeekFrom::Start(self.start))?;
-        self.out.write_all(header.as_bytes())?;
-        self.out.seek(SeekFrom::Start(end))?;
-        self.out.flush()?;
-        Ok((self.out, self.version))
+        self.out.write_all(&sum.to_le_bytes())
     }
 
     fn write(&mut self, bytes: &[u8]) -> io::Result<()> {

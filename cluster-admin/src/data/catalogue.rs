@@ -59,7 +59,7 @@ pub enum Choice {
     /// One of its backups.
     Backup(Place),
     /// A moment of its archive.
-    Moment(Point),
+    Moment(Box<Point>),
 }
 
 fn archive_of(repository: &Repository) -> Result<Option<Archive>> {
@@ -156,7 +156,7 @@ pub fn choose(place: &Place, repository: &Repository, to: Option<u64>) -> Result
     {
         let point = archive.point(to)?;
         if backup.as_ref().is_none_or(|(unix_ms, _)| *unix_ms < point.unix_ms()) {
-            return Ok(Choice::Moment(point));
+            return Ok(Choice::Moment(Box::new(point)));
         }
     }
     match (backup, to) {

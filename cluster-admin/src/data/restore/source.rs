@@ -61,7 +61,7 @@ impl Source {
     fn in_repository(place: &Place, repository: &Repository, to: Option<u64>) -> Result<Self> {
         Ok(match choose(place, repository, to)? {
             Choice::Backup(backup) => Self::ChosenBackup(backup),
-            Choice::Moment(point) => Self::Moment(point),
+            Choice::Moment(point) => Self::Moment(*point),
         })
     }
 }

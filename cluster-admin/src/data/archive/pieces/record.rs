@@ -72,9 +72,10 @@ struct Stored {
     is_base: bool,
 }
 
-enum Event {
-    Moment(Result<Moment>),
-    Copied(Result<Box<(Chain, Moment)>>),
+/// A new capture that has copied all keys into its draft.
+struct Copied {
+    chain: Chain,
+    moment: Moment,
 }
 
 /// Writes an archive.
@@ -87,7 +88,7 @@ pub struct Recorder<'a> {
     source: String,
     /// `None` while no base leads to the present.
     chain: Option<Chain>,
-    copy: Option<LocalBoxFuture<'a, Result<Box<(Chain, Moment)>>>>,
+    copy: Option<LocalBoxFuture<'a, Result<Box<Copied>>>>,
     base: LastBase,
     /// The time of the last moment, and of the last one that is stored.
     last_ms: u64,
@@ -241,13 +242,9 @@ impl<'a> Recorder<'a> {
             let left_out = &self.args.leave_out;
             let next_moment = self.chain.as_mut().map(|chain| Box::pin(chain.next_moment(left_out)));
             // A capture cannot go on after an interruption, but the end of a copy drops it anyway.
-            let event = tokio::select! {
-                Some(moment) = OptionFuture::from(next_moment) => Event::Moment(moment),
-                Some(copied) = OptionFuture::from(self.copy.as_mut()) => Event::Copied(copied),
-            };
-            match event {
-                Event::Moment(moment) => self.take_moment(moment)?,
-                Event::Copied(copied) => self.take_copy(copied)?,
+            tokio::select! {
+                Some(moment) = OptionFuture::from(next_moment) => self.take_moment(moment)?,
+                Some(copied) = OptionFuture::from(self.copy.as_mut()) => self.take_copy(copied)?,
             }
         }
     }
@@ -294,16 +291,16 @@ impl<'a> Recorder<'a> {
             }
             chain.capture.note_stored(stored_ms);
             let moment = chain.next_moment(&args.leave_out).await?;
-            Ok(Box::new((chain, moment)))
+            Ok(Box::new(Copied { chain, moment }))
         };
         self.copy = Some(Box::pin(copy));
     }
 
-    fn take_copy(&mut self, copied: Result<Box<(Chain, Moment)>>) -> Result<()> {
+    fn take_copy(&mut self, copied: Result<Box<Copied>>) -> Result<()> {
         self.copy = None;
         // This has interrupted the old capture.
         self.end_chain()?;
-        let (mut chain, mut moment) = match copied {
+        let Copied { mut chain, mut moment } = match copied {
             Err(error) if error.is::<Crossing>() => return Ok(()),
             copied => *copied?,
         };

@@ -93,7 +93,8 @@ def test_the_subscribers_of_a_node_that_has_hung_are_disconnected_if_it_has_miss
         cluster.settled()
 
         later = subscribed(stack, hung.proxy_port)
-        assert ask(publisher.proxy_port, "PUBLISH", "news", "last") == 2
+        # A publisher does not wait for the count of a node that has just been silent.
+        eventually("both are counted", lambda: ask(publisher.proxy_port, "PUBLISH", "news", "last") == 2)
         for client in later, elsewhere:
             while client.reply()[2] != "last":
                 pass

@@ -23,6 +23,11 @@ def key_at(node):
     return next(key for key in map("key{}".format, range(100)) if primary_port(node, key) == node.port)
 
 
+def await_lease(node):
+    """A new cluster serves before it has granted the first ones."""
+    eventually("a lease", lambda: info(node, "everything")["carousel_shards_with_lease"] == "3")
+
+
 def subscribed(stack, port, command="SUBSCRIBE", name="news"):
     client = stack.enter_context(Client(port))
     assert client.call(command, name)[2] == 1
@@ -62,6 +67,18 @@ def test_it_lists_no_keys_fails_its_state_and_disconnects_caches_and_subscribers
         assert elsewhere.call("PING") == ["pong", ""]
 
 
+def test_it_serves_no_read_once_it_has_failed_its_state():
+    # The lease outlasts the time in which a node notices a cut.
+    with peer_relay.relayed(lease_ms=8000, shards=3) as cluster:
+        apart, *others = cluster.nodes
+        key = key_at(apart)
+        assert ask(apart.port, "SET", key, 1) == ask(apart.port, "CONFIG", "SET", "write-timeout", 300) == "OK"
+        await_lease(apart)
+        with peer_relay.cut(apart, *others):
+            eventually("the state", lambda: ask(apart.port, "CLUSTER", "INFO").startswith("cluster_state:fail"))
+            assert isinstance(ask(apart.port, "GET", key), Error)
+
+
 def test_its_eventual_reads_end_unless_the_connection_has_chosen_them(cluster):
     apart, *others = cluster.nodes
     key = key_at(others[0])
@@ -70,6 +87,7 @@ def test_its_eventual_reads_end_unless_the_connection_has_chosen_them(cluster):
         assert by_default.call("READONLY") == by_choice.call("READONLY") == "OK"
         assert by_choice.call("CLIENT", "QUORUM", "R", 1) == "OK"
         eventually("the copy has the key", lambda: by_default.call("GET", key) == "old")
+        await_lease(apart)
         with peer_relay.cut(apart, *others):
             began = time.monotonic()
             eventually("the end of the reads", lambda: isinstance(by_default.call("GET", key), Error))

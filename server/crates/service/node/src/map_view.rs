@@ -183,7 +183,7 @@ impl MapView {
     }
 
     /// Counts slots and members. A node that refuses data claims no slot.
-    pub fn coverage(&self, settings: &Settings, is_refusing: bool) -> Coverage {
+    pub fn coverage(&self, settings: &Settings, is_refusing: bool, has_lease: bool) -> Coverage {
         let runs = if self.joined() && !is_refusing { self.state.slots.runs() } else { &[] };
         let count = |wanted: &dyn Fn(&SlotRun) -> bool| -> usize {
             runs.iter().filter(|run| wanted(run)).map(|run| run.len()).sum()
@@ -194,8 +194,10 @@ impl MapView {
         let suspect = count(&|run| self.is_suspect(run));
         let ok = assigned - recovering - suspect;
         let is_served = if settings.cluster_require_full_coverage { ok == all } else { ok > 0 };
+        let leads = |id: &&NodeId| runs.iter().any(|run| run.primary() == **id);
+        // A node that is cut off still serves the reads of its slots until its lease ends.
+        let is_out = self.is_cut_off() && !(has_lease && leads(&&self.me));
         let (members, primaries) = if self.joined() {
-            let leads = |id: &&NodeId| runs.iter().any(|run| run.primary() == **id);
             (self.state.members.len(), self.state.members.keys().filter(leads).count())
         } else {
             (1, 1)
@@ -207,7 +209,7 @@ impl MapView {
             recovering,
             members,
             primaries,
-            is_ok: is_served && self.registered && !self.is_cut_off(),
+            is_ok: is_served && self.registered && !is_out,
         }
     }
 

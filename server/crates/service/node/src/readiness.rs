@@ -77,6 +77,11 @@ impl NodeView {
         if self.unfit().is_none() { homes.map(|(number, _)| *number).collect() } else { Vec::new() }
     }
 
+    /// Whether any of its shards has a lease.
+    pub fn has_lease(&self) -> bool {
+        self.shards.iter().any(|shard| shard.has_lease.get() != 0)
+    }
+
     /// Why the node is not ready.
     pub fn unready(&self) -> Option<Unfit> {
         self.reasons().find(|reason| *reason != Unfit::CutOff)

@@ -50,7 +50,7 @@ pub(super) fn cluster(
         "MYSHARDID" => reply.bulk(slot_map.my_shard_id().as_bytes()),
         "REPLICAS" | "SLAVES" => slot_map.replicas(&String::from_utf8_lossy(argv.get(2)), reply),
         "INFO" => {
-            let mut coverage = map.coverage(&settings, is_refusing);
+            let mut coverage = map.coverage(&settings, is_refusing, node.has_lease());
             if session.only_shard.is_some() {
                 (coverage.members, coverage.primaries) = slot_map.count_endpoints();
             }

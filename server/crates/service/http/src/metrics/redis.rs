@@ -231,7 +231,7 @@ fn commands(out: &mut Exposition, view: &NodeView, totals: &Totals) {
 
 fn cluster(out: &mut Exposition, view: &NodeView) {
     let map = view.map();
-    let coverage = map.coverage(&view.settings(), view.refusal.load().is_some());
+    let coverage = map.coverage(&view.settings(), view.refusal.load().is_some(), view.has_lease());
     out.flag("redis_cluster_enabled", "1 if the node answers cluster commands.", view.is_cluster());
     out.flag("redis_cluster_state", "1 if CLUSTER INFO says ok.", coverage.is_ok);
     for (name, help, value) in [

@@ -5,7 +5,7 @@ import pytest
 import harness
 from deployment import primary_of
 from harness import eventually
-from ports import Client, Error, ask, info
+from ports import Client, ask, info
 
 LIMIT = 2 << 20
 
@@ -49,7 +49,8 @@ def test_watched_keys_count_until_their_transaction_ends(nodes):
         eventually("both nodes count them", lambda: min(watch_bytes(primary), watch_bytes(second)) > 100_000)
         assert client.pipeline(["MULTI"], ["SET", "key", 1], ["EXEC"])[2] == ["OK"]
         eventually("the memory is free", lambda: not any(map(watch_bytes, nodes)))
-        assert not isinstance(client.call("WATCH", *range(12_000)), Error)
+        # The eviction may come before the reply.
+        client.send(["WATCH", *range(12_000)])
         eventually("the client is disconnected", lambda: info(second, "stats")["evicted_clients"] == "1")
     eventually("the memory is free", lambda: not any(map(watch_bytes, nodes)))
 

@@ -17,7 +17,7 @@ use super::version::{VersionCheck, requirement};
 pub struct Nodes {
     /// The one that is tried first.
     pub first: Address,
-    /// Those after it.
+    /// The addresses that are tried after it.
     pub others: Vec<Address>,
 }
 

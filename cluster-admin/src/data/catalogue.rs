@@ -6,7 +6,7 @@ use anyhow::{Result, bail};
 use clap::Args;
 use serde::Serialize;
 
-use super::archive::{Archive, Point};
+use super::archive::{Archive, Point, Span};
 use super::backup::manifest::Manifest;
 use super::backup::repository::{ARCHIVE, Entry, Repository};
 use super::storage::Place;
@@ -48,12 +48,6 @@ struct Listed {
     is_encrypted: bool,
 }
 
-#[derive(Serialize)]
-struct Span {
-    from_ms: u64,
-    to_ms: u64,
-}
-
 /// What a repository has for a time.
 pub enum Choice {
     /// One of its backups.
@@ -85,7 +79,7 @@ pub fn run(args: &BackupsArgs) -> Result<Verdict> {
         }
     }
     match archive_of(&repository).and_then(|archive| archive.map_or(Ok(None), |archive| archive.span())) {
-        Ok(span) => report.archive = span.map(|(from_ms, to_ms)| Span { from_ms, to_ms }),
+        Ok(span) => report.archive = span,
         Err(error) => report.faults.push(format!("{error:#}")),
     }
     let format = Format::of(args.json);
@@ -150,7 +144,7 @@ pub fn choose(place: &Place, repository: &Repository, to: Option<u64>) -> Result
     }
     let backup = backup?;
     if let Some(archive) = archive_of(repository)?
-        && let Some((from_ms, to_ms)) = archive.span()?
+        && let Some(Span { from_ms, to_ms }) = archive.span()?
         && from_ms <= wanted_ms
         && backup.as_ref().is_none_or(|(unix_ms, _)| *unix_ms <= to_ms)
     {

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use crate::{human, time};
+use crate::data::loader::unix_ms;
+use crate::{human, note, time};
 
 /// A moment that is at most this much before the last one gets a later time. Nodes' clocks differ a little.
 pub(super) const SKEW_MS: u64 = 2000;
@@ -19,6 +20,13 @@ pub(super) struct ClockWatch {
 }
 
 impl ClockWatch {
+    /// Takes the time of a moment, and prints the warning of [`Self::observe`].
+    pub(super) fn warn_of_error(&mut self, moment_ms: u64, passed: Duration) {
+        if let Some(warning) = self.observe(moment_ms, unix_ms(), passed) {
+            note(warning);
+        }
+    }
+
     /// Takes the time of a moment and that of this machine. Returns a warning if the moment is the first with a new error.
     pub(super) fn observe(&mut self, unix_ms: u64, local_ms: u64, passed: Duration) -> Option<String> {
         let last = self.last.replace((unix_ms, passed));

@@ -24,6 +24,15 @@ pub(super) struct Range {
     moments: u64,
 }
 
+/// The ends of an archive.
+#[derive(Serialize)]
+pub struct Span {
+    /// The time of its first moment.
+    pub from_ms: u64,
+    /// The time of its last moment.
+    pub to_ms: u64,
+}
+
 #[derive(Serialize)]
 pub(super) struct Flush {
     /// The last moment before it.

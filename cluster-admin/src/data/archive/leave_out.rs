@@ -11,6 +11,11 @@ use crate::data::capture::Sink;
 #[error("MOVE or SWAPDB has brought keys from a database that is left out")]
 pub(super) struct Crossing;
 
+/// What a restore says of the databases that an archive lacks.
+pub(super) fn notes(left_out: &[u16]) -> impl Iterator<Item = String> {
+    left_out.iter().map(|number| format!("the archive leaves out database {number}"))
+}
+
 /// Passes on the changes of all other databases.
 pub(super) struct Without<'a> {
     pub(super) databases: &'a [u16],

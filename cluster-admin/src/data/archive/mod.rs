@@ -17,7 +17,7 @@ mod store;
 #[cfg(test)]
 mod tests;
 
-use std::fs::{File, TryLockError};
+use std::fs::File;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -29,6 +29,7 @@ use carousel_protocol::feed::{Positions, Sources};
 use clap::Args;
 use tokio::time::Instant;
 
+pub use self::coverage::Span;
 use self::directory::{Directory, has_files};
 use self::leave_out::{Crossing, Without};
 use self::pieces::{Index, Recorder, has_pieces};
@@ -37,10 +38,9 @@ use self::store::Store;
 use crate::connect::ask::Target;
 use crate::data::capture::Loss;
 use crate::data::capture::{Capture, INTERVAL, Purpose};
-use crate::data::loader::unix_ms;
-use crate::data::storage::Place;
 use crate::data::storage::partial::SUFFIX;
 use crate::data::storage::seal::Recipients;
+use crate::data::storage::{Place, lock_directory};
 use crate::note;
 use crate::signal::until_stopped;
 use crate::{Verdict, say, time};
@@ -149,13 +149,20 @@ pub async fn run(target: &Target, args: &ArchiveArgs) -> Result<Verdict> {
         .map(|()| Verdict::Good)
 }
 
+/// When to take the moment after the one that was due at this time.
+fn next_due(due: Instant) -> Instant {
+    (due + INTERVAL).max(Instant::now() + INTERVAL / 2)
+}
+
+/// Whether a capture has failed in a way that a new copy of all keys mends.
+fn needs_new_base(error: &anyhow::Error) -> bool {
+    error.is::<Loss>() || error.is::<Crossing>()
+}
+
 /// Keeps other writers out of a directory.
 fn lock(path: &Path) -> Result<File> {
-    let lock = File::open(path).with_context(|| format!("cannot open {}", path.display()))?;
-    if matches!(lock.try_lock(), Err(TryLockError::WouldBlock)) {
-        bail!("another process is writing the archive {}", path.display());
-    }
-    Ok(lock)
+    let lock = lock_directory(path).with_context(|| format!("cannot open {}", path.display()))?;
+    lock.with_context(|| format!("another process is writing the archive {}", path.display()))
 }
 
 /// Writes version 1. The outer error is from before the first change.
@@ -194,7 +201,7 @@ async fn append_to_files(
             }
             let mut sink = Without { databases: &args.leave_out, sink: store.sink() };
             let mut moment = match capture.next_moment(&mut sink, due, |_, _| {}).await {
-                Err(error) if error.is::<Loss>() || error.is::<Crossing>() => {
+                Err(error) if needs_new_base(&error) => {
                     note(args.new_base_note(&error, store.last_ms()));
                     capture.held = None;
                     store.break_off()?;
@@ -202,9 +209,9 @@ async fn append_to_files(
                 }
                 moment => moment?,
             };
-            clock.observe(moment.unix_ms, unix_ms(), began.elapsed()).into_iter().for_each(note);
+            clock.warn_of_error(moment.unix_ms, began.elapsed());
             store.doubts_clock = clock.is_in_doubt(began.elapsed(), args.keep);
-            due = (due + INTERVAL).max(Instant::now() + INTERVAL / 2);
+            due = next_due(due);
             store.commit(&mut moment)?;
             capture.note_stored(moment.unix_ms);
             match restarts.replace(capture.restarts).map(|before| capture.restarts - before) {

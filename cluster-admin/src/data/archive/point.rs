@@ -7,6 +7,7 @@ use anyhow::{Result, anyhow, bail};
 use super::coverage::GAP_MS;
 use super::directory::{Directory, Kind};
 use super::file::{Discard, Fault};
+use super::leave_out;
 use crate::data::backup::snapshot::Snapshot;
 use crate::data::capture::Collected;
 use crate::time;
@@ -99,13 +100,9 @@ impl FilePoint {
             unknown => unknown.filter(anyhow::Error::is::<Fault>).iter().map(ToString::to_string).collect(),
         };
         notes.extend(directory.early_end.as_ref().filter(|_| to.is_none()).map(Fault::to_string));
-        notes.extend(
-            directory
-                .head
-                .iter()
-                .flat_map(|head| &head.left_out)
-                .map(|number| format!("the archive leaves out database {number}")),
-        );
+        if let Some(head) = &directory.head {
+            notes.extend(leave_out::notes(&head.left_out));
+        }
         notes.extend(is_ambiguous.then(|| AMBIGUOUS.into()));
         Ok(Self { directory, segment, unix_ms, notes })
     }

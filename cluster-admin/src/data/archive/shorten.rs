@@ -13,6 +13,7 @@ use super::directory::{Directory, Head, Kind};
 use super::file::{Discard, Writer};
 use crate::data::capture::Collected;
 use crate::data::storage::partial::Partial;
+use crate::data::storage::temporary_directory;
 use crate::{human, say, time};
 
 /// A disk is full if it has no room for this much beside a merge, which needs twice the size of its input at most.
@@ -41,7 +42,7 @@ fn shorten(directory: &mut Directory, keep_ms: u64) -> Result<()> {
     let Some((first, unix_ms)) = moments.take_while(|(_, unix_ms)| *unix_ms <= oldest_ms).last() else {
         return Ok(());
     };
-    let temporary = tempfile::tempdir().context("cannot make a temporary directory: set TMPDIR")?;
+    let temporary = temporary_directory()?;
     let mut new = directory.clone();
     new.path = temporary.path().to_owned();
     let bytes = match build(directory, (first, unix_ms), &new) {

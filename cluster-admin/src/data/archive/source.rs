@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 
-use super::coverage::Coverage;
+use super::coverage::{Coverage, Span};
 use super::directory::{Directory, Kind, has_files};
 use super::pieces::{self, Index, PiecePoint, has_pieces};
 use super::point::{FilePoint, SLACK_MS};
@@ -34,7 +34,7 @@ impl Archive {
     /// `None` if the folder has no files of an archive.
     ///
     /// # Errors
-    /// It is a directory of version 1 that was copied into a bucket.
+    /// The place is a copy, in a bucket, of a directory of version 1.
     pub fn of(place: &Place, listing: Listing) -> Result<Option<Self>> {
         Ok(match place.local_path() {
             _ if has_pieces(&listing) => Some(Self::Pieces(Index::of(place, listing))),
@@ -61,12 +61,15 @@ impl Archive {
     ///
     /// # Errors
     /// One of those files is bad.
-    pub fn span(&self) -> Result<Option<(u64, u64)>> {
+    pub fn span(&self) -> Result<Option<Span>> {
         match self {
             Self::Files(path) => {
                 let directory = Directory::read_copy(path)?;
                 let Some(first) = directory.first(Kind::Base) else { return Ok(None) };
-                Ok(Some((directory.time_of(first)?, FilePoint::find(path, None)?.unix_ms)))
+                Ok(Some(Span {
+                    from_ms: directory.time_of(first)?,
+                    to_ms: FilePoint::find(path, None)?.unix_ms,
+                }))
             }
             Self::Pieces(index) => pieces::span(index),
         }

@@ -21,7 +21,7 @@ const ABANDONED_MS: u64 = 86_400_000;
 /// A repository, as it was when it was listed.
 pub struct Repository {
     place: Place,
-    /// Those of the backups, oldest first.
+    /// The names of the backups, oldest first.
     names: Vec<String>,
     has_archive: bool,
 }

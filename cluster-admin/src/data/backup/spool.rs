@@ -15,6 +15,7 @@ use carousel_commands::{Effect, EffectIter, EffectsBuf};
 use carousel_protocol::{Database, SlotId};
 
 use crate::data::capture::Collected;
+use crate::data::storage::temporary_file;
 
 /// Bytes of effects in a partition. Their keys take up to eight times as much memory.
 pub const PARTITION_BYTES: usize = 8 << 20;
@@ -149,7 +150,7 @@ impl Spool {
         let failed = || format!("cannot write a temporary file in {}", self.directory.display());
         let file = match &mut self.file {
             Some(file) => file,
-            none => none.insert(tempfile::tempfile_in(&self.directory).with_context(failed)?),
+            none => none.insert(temporary_file(&self.directory)?),
         };
         let offset = self.file_bytes;
         file.write_all_at(bytes, offset).with_context(failed)?;

@@ -1,17 +1,16 @@
 //! The bridge's directory: what it must know after a restart.
 
 use std::collections::BTreeSet;
-use std::fs::{DirBuilder, File, TryLockError};
+use std::fs::File;
 use std::io::{ErrorKind, Write as _};
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
-use carousel_wal::storage::parent_of;
 use serde::{Deserialize, Serialize};
 
 use super::progress::LeftOut;
-use crate::data::storage::partial::{Partial, sync_directory};
+use crate::data::storage::partial::Partial;
+use crate::data::storage::{lock_directory, make_private_directory};
 
 const STATE_FILE: &str = "bridge.json";
 const VERSION: u32 = 1;
@@ -70,15 +69,11 @@ impl Directory {
         let failed = || {
             format!("cannot use {} for the bridge's state; name another directory with --dir", path.display())
         };
-        DirBuilder::new().recursive(true).mode(0o700).create(path).with_context(failed)?;
-        // The parent of a directory that existed before may not be readable.
-        let _ = sync_directory(parent_of(path));
-        let lock = File::open(path).with_context(failed)?;
-        ensure!(
-            !matches!(lock.try_lock(), Err(TryLockError::WouldBlock)),
-            "another bridge uses {}. Give this one its own --dir",
-            path.display()
-        );
+        make_private_directory(path).with_context(failed)?;
+        let lock = lock_directory(path).with_context(failed)?;
+        let lock = lock.with_context(|| {
+            format!("another bridge uses {}. Give this one its own --dir", path.display())
+        })?;
         Ok(Self { path: path.to_owned(), state: State::read(path)?, _lock: lock })
     }
 

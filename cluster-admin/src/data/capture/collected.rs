@@ -9,6 +9,7 @@ use carousel_commands::append_payload;
 use carousel_protocol::SlotId;
 
 use super::Sink;
+use crate::data::storage::temporary_file;
 
 /// Bytes of one slot, and of all slots, after which they go to the file.
 const SLOT_BYTES_MAX: usize = 1 << 20;
@@ -100,7 +101,7 @@ impl Collected {
         let failed = || format!("cannot write a temporary file in {}", self.directory.display());
         let file = match &mut self.file {
             Some(file) => file,
-            none => none.insert(tempfile::tempfile_in(&self.directory).with_context(failed)?),
+            none => none.insert(temporary_file(&self.directory)?),
         };
         for slot in slots {
             let slot = &mut self.slots[slot.index()];

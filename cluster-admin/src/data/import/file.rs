@@ -12,7 +12,7 @@ use crc_fast::{CrcAlgorithm, Digest};
 
 use super::aof::{self, Layout, PART_ALONE};
 use super::shared::Import;
-use crate::data::storage::{Place, is_url};
+use crate::data::storage::{Place, is_url, temporary_directory};
 
 const READ_BYTES: usize = 256 * 1024;
 
@@ -46,7 +46,7 @@ impl DumpFile {
     pub(super) async fn new(import: &Import, path: &Path, reading: Reading) -> Result<Self> {
         let path = path.to_owned();
         if is_url(&path) {
-            let directory = tempfile::tempdir().context("cannot make a temporary directory: set TMPDIR")?;
+            let directory = temporary_directory()?;
             let place = Place::of(&path)?;
             let into = directory.path().to_owned();
             let download = on_thread(move || place.copy_into(&into));

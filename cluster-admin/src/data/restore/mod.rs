@@ -24,8 +24,8 @@ use crate::connect::code::Code;
 use crate::data::backup::create::write_into;
 use crate::data::backup::manifest::Manifest;
 use crate::data::loader::{Batch, Destination, Outcome, Pipeline, REPLACE_HELP, Sink, Tally, Value};
-use crate::data::storage::Place;
 use crate::data::storage::seal::{Identities, IdentityArgs};
+use crate::data::storage::{Place, temporary_directory};
 use crate::progress_bar::{ProgressBar, Work};
 use crate::signal::unless_stopped;
 use crate::{Format, Verdict, human, time};
@@ -126,7 +126,7 @@ pub async fn run(target: &Target, args: &RestoreArgs) -> Result<Verdict> {
         Source::Moment(point) => point,
     };
     format.progress(&point.describe(args.to));
-    let temporary = tempfile::tempdir().context("cannot make a temporary directory: set TMPDIR")?;
+    let temporary = temporary_directory()?;
     let snapshot = point.read(temporary.path(), &identities).map_err(nothing_written)?;
     format.warnings(&snapshot.notes);
     let place = Place::Local(temporary.path().into());
@@ -160,7 +160,7 @@ async fn restore(
             ]);
             check_digests(place, &manifest).map(|()| manifest)?
         } else {
-            Backup::verify(place, identities)?.manifest
+            Backup::verify(place, manifest, identities)?.manifest
         };
         format.text(format!("{shown} is a complete backup of {}", manifest.contents.describe()));
         manifest
@@ -171,11 +171,11 @@ async fn restore(
         return Ok(Verdict::Good);
     }
     // The quick checks come first, because reading a big backup takes minutes.
-    Manifest::read(place).map_err(nothing_written)?;
+    let public = Manifest::read(place).map_err(nothing_written)?;
     let destination = Destination::connect(target).await?;
     args.check_empty(&destination).await?;
     let Backup { manifest, data, coordination, revisions, users, last_database } =
-        Backup::verify(place, identities).map_err(nothing_written)?;
+        Backup::verify(place, public, identities).map_err(nothing_written)?;
     for (is_wanted, is_there, what) in
         [(args.users, users.is_some(), "users"), (args.settings, manifest.settings.is_some(), "settings")]
     {

@@ -59,12 +59,11 @@ pub fn check_digests(backup: &Place, manifest: &Manifest) -> Result<()> {
 }
 
 impl Backup {
-    /// Reads and checks all files.
+    /// Reads and checks all files that the backup's `public` manifest lists.
     ///
     /// # Errors
     /// The first fault, with its file and, where it is known, its offset.
-    pub fn verify(backup: &Place, identities: &Arc<Identities>) -> Result<Self> {
-        let public = Manifest::read(backup)?;
+    pub fn verify(backup: &Place, public: Manifest, identities: &Arc<Identities>) -> Result<Self> {
         let find = |name| BackupFile::open(backup, name, &public, identities);
         let unlisted = |name| format!("{} is damaged: it does not list {name}", backup.join(MANIFEST));
         let open = |name| find(name)?.with_context(|| unlisted(name));

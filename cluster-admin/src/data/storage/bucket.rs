@@ -12,7 +12,8 @@ use object_store::azure::MicrosoftAzureBuilder;
 use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::path::Path;
 use object_store::{
-    BackoffConfig, Error, GetOptions, MultipartUpload, ObjectStore, ObjectStoreExt as _, PutMode, RetryConfig,
+    BackoffConfig, Error, GetOptions, MultipartUpload, ObjectMeta, ObjectStore, ObjectStoreExt as _, PutMode,
+    RetryConfig,
 };
 use tokio::runtime::Runtime;
 
@@ -130,11 +131,7 @@ impl Object {
                 None => bail!("cannot use {url}: the URL of a bucket begins with s3://, gs:// or az://"),
             };
         let probe = with_patience(FIRST_PATIENCE)?.join("manifest.json");
-        match probe
-            .request(|store, path| async move { store.head(&path).await })
-            .wait()
-            .map_err(Failure::from)
-        {
+        match probe.head().map_err(Failure::from) {
             Err(failure) if failure.may_pass => Err(failure).with_context(unusable),
             // A refusal of this request has no body, so the next one says more.
             _ => with_patience(PATIENCE),
@@ -157,6 +154,10 @@ impl Object {
         Pending::start(send(self.store.clone(), self.path.clone()))
     }
 
+    fn head(&self) -> object_store::Result<ObjectMeta> {
+        self.request(|store, path| async move { store.head(&path).await }).wait()
+    }
+
     pub(super) fn list(&self) -> Result<Listing> {
         let listed = self.request(|store, path| async move { store.list_with_delimiter(Some(&path)).await });
         let listed = listed.wait().map_err(Failure::from)?;
@@ -176,10 +177,7 @@ impl Object {
     }
 
     pub(super) fn download(&self, out: &mut impl io::Write) -> Result<()> {
-        let found = self
-            .request(|store, path| async move { store.head(&path).await })
-            .wait()
-            .map_err(Failure::from)?;
+        let found = self.head().map_err(Failure::from)?;
         let mut parts = (0..found.size).step_by(PART_BYTES).map(|start| {
             let range = start..found.size.min(start + PART_BYTES as u64);
             let options = GetOptions {
@@ -289,10 +287,7 @@ impl Upload {
         let mut multipart = self.multipart.take().expect("a part was sent");
         let completed = Pending::start(async move { multipart.complete().await }).wait();
         // A request is repeated if its reply was lost, and then finds no upload.
-        let has_its_size = || {
-            let found = self.object.request(|store, path| async move { store.head(&path).await }).wait();
-            found.is_ok_and(|found| found.size == self.bytes)
-        };
+        let has_its_size = || self.object.head().is_ok_and(|found| found.size == self.bytes);
         match completed {
             Err(Error::NotFound { .. }) if has_its_size() => Ok(()),
             completed => completed.map(drop),

@@ -62,7 +62,7 @@ impl Checksum {
     /// Opens a file that must have this checksum.
     ///
     /// # Errors
-    /// It cannot be read, or has another.
+    /// The file cannot be read, or has another checksum.
     pub fn open(&self, place: &Place) -> Result<File> {
         let mut file = place.open()?;
         let unreadable = || format!("cannot read {place}");

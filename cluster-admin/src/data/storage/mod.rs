@@ -9,7 +9,7 @@ mod signing;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::fs::{DirBuilder, File};
+use std::fs::{DirBuilder, File, TryLockError};
 use std::io::{self, ErrorKind, Seek as _, Write};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
@@ -39,7 +39,7 @@ pub enum Place {
 pub struct Listing {
     /// By name.
     pub files: BTreeMap<String, Listed>,
-    /// Their names.
+    /// The names of its folders.
     pub folders: BTreeSet<String>,
 }
 
@@ -117,20 +117,13 @@ impl Place {
     /// The disk fails.
     pub fn make_folder(&self) -> Result<()> {
         let Self::Local(path) = self else { return Ok(()) };
-        DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(path)
-            .with_context(|| format!("cannot create {self}"))?;
-        // The parent of a directory that existed before may not be readable.
-        let _ = sync_directory(parent_of(path));
-        Ok(())
+        make_private_directory(path).with_context(|| format!("cannot create {self}"))
     }
 
     /// A folder that is missing is empty.
     ///
     /// # Errors
-    /// It cannot be read.
+    /// The folder cannot be read.
     pub fn list(&self) -> Result<Listing> {
         match self {
             Self::Local(path) => list_directory(path).map_err(Into::into),
@@ -142,7 +135,7 @@ impl Place {
     /// The content of a small file. `None` if it is missing.
     ///
     /// # Errors
-    /// It cannot be read.
+    /// The file cannot be read.
     pub fn read(&self) -> Result<Option<Vec<u8>>> {
         match self {
             Self::Local(path) => match std::fs::read(path) {
@@ -157,7 +150,7 @@ impl Place {
     /// Opens a file. An object is copied to a temporary one, so that it is downloaded once and cannot change.
     ///
     /// # Errors
-    /// It cannot be read, or `TMPDIR` is full.
+    /// The file cannot be read, or `TMPDIR` is full.
     pub fn open(&self) -> Result<File> {
         let open = || match self {
             Self::Local(path) => Ok(File::open(path)?),
@@ -174,7 +167,7 @@ impl Place {
     /// Begins a file, which will replace any that has its name. It may grow to about five times `expected_bytes`, or to 80 GB.
     ///
     /// # Errors
-    /// It cannot be created, or another process is writing it.
+    /// The file cannot be created, or another process is writing it.
     pub fn create(&self, expected_bytes: u64) -> Result<Output> {
         match self {
             Self::Local(path) => Partial::create(path).map(Output::Local),
@@ -228,7 +221,7 @@ impl Place {
     /// Copies a file, or the files of a folder, into a local directory. Returns the path of the copy.
     ///
     /// # Errors
-    /// It cannot be read, or the disk is full.
+    /// The source cannot be read, or the disk is full.
     pub fn copy_into(&self, directory: &Path) -> Result<PathBuf> {
         let copy = |from: &Self, to: &Path| {
             let mut file = from.open()?;
@@ -281,6 +274,35 @@ impl Write for Output {
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
     }
+}
+
+/// Makes sure that a directory exists, also after a crash. Only its owner can read a new one.
+///
+/// # Errors
+/// The disk fails.
+pub fn make_private_directory(path: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(path)?;
+    // The parent of a directory that existed before may not be readable.
+    let _ = sync_directory(parent_of(path));
+    Ok(())
+}
+
+/// Keeps other writers out of a directory while the result lives. `None` if another process has the lock.
+///
+/// # Errors
+/// The directory cannot be opened.
+pub fn lock_directory(path: &Path) -> io::Result<Option<File>> {
+    let lock = File::open(path)?;
+    let is_taken = matches!(lock.try_lock(), Err(TryLockError::WouldBlock));
+    Ok((!is_taken).then_some(lock))
+}
+
+/// A directory in `TMPDIR`, which is deleted when the result is dropped.
+///
+/// # Errors
+/// `TMPDIR` cannot be written.
+pub fn temporary_directory() -> Result<tempfile::TempDir> {
+    tempfile::tempdir().context("cannot make a temporary directory: set TMPDIR")
 }
 
 /// A file without a name, which disappears with the process.

@@ -19,7 +19,7 @@ struct Digest {
 
 struct Key(PKey<Private>);
 
-/// It signs only short texts, so it collects them.
+/// An HMAC that collects its text first. The texts of requests are short.
 struct Hmac {
     key: Key,
     text: Vec<u8>,

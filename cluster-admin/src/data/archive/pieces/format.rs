@@ -126,7 +126,7 @@ impl Piece {
     }
 
     /// # Errors
-    /// It is missing or damaged, or cannot be read.
+    /// The piece is missing or damaged, or cannot be read.
     pub(super) fn read(archive: &Place, name: Name) -> Result<Self> {
         let place = archive.join(&name.to_string());
         let bytes = place.read()?.with_context(|| format!("{place} is missing"))?;

@@ -55,13 +55,17 @@ impl Index {
         self.listing.files.values().map(|file| file.bytes).sum()
     }
 
-    /// The size of a base, and of all that follows it.
-    pub(super) fn bytes_from(&self, base: BodyName) -> (u64, u64) {
+    pub(super) fn bytes_of(&self, body: BodyName) -> u64 {
+        self.listed(&body).bytes
+    }
+
+    /// The size of all that follows a base.
+    pub(super) fn bytes_after(&self, base: BodyName) -> u64 {
         let pieces =
             self.pieces.iter().filter(|name| name.first > base.number).map(|name| self.listed(name).bytes);
         let bodies =
             self.bodies.iter().filter(|name| name.number > base.number).map(|name| self.listed(name).bytes);
-        (self.listed(&base).bytes, pieces.chain(bodies).sum())
+        pieces.chain(bodies).sum()
     }
 
     /// The place in [`Self::pieces`] of the piece that begins with this number.

@@ -8,8 +8,9 @@ use anyhow::{Context as _, Result, bail, ensure};
 
 use super::format::{Name, Piece};
 use super::index::Index;
-use crate::data::archive::coverage::Coverage;
+use crate::data::archive::coverage::{Coverage, Span};
 use crate::data::archive::file::Reader;
+use crate::data::archive::leave_out;
 use crate::data::archive::point::AMBIGUOUS;
 use crate::data::backup::snapshot::Snapshot;
 use crate::data::capture::{Collected, Moment, Sink};
@@ -103,10 +104,10 @@ impl Found {
 }
 
 /// The times of the first base and of the last moment. `None` if there is no base.
-pub fn span(index: &Index) -> Result<Option<(u64, u64)>> {
+pub fn span(index: &Index) -> Result<Option<Span>> {
     let Some(base) = index.bases().next().transpose()? else { return Ok(None) };
     let last = index.pieces.last().expect("a base has a piece");
-    Ok(Some((base.unix_ms, Piece::read(&index.place, *last)?.header.last_ms())))
+    Ok(Some(Span { from_ms: base.unix_ms, to_ms: Piece::read(&index.place, *last)?.header.last_ms() }))
 }
 
 impl PiecePoint {
@@ -131,8 +132,8 @@ impl PiecePoint {
         }
         let Some(&found) = candidates.iter().max_by_key(|found| found.unix_ms) else {
             match span(&index)? {
-                Some((first_ms, _)) => {
-                    bail!("{} begins at {}, after that time", index.place, time::show(first_ms))
+                Some(Span { from_ms, .. }) => {
+                    bail!("{} begins at {}, after that time", index.place, time::show(from_ms))
                 }
                 None => bail!("{} has no moment yet", index.place),
             }
@@ -176,13 +177,7 @@ impl PiecePoint {
             if piece.header.is_base() {
                 // The listing lacked the body of this base, if it is not the first.
                 slots = Collected::new(temporary);
-                notes.extend(
-                    piece
-                        .header
-                        .left_out
-                        .iter()
-                        .map(|number| format!("the archive leaves out database {number}")),
-                );
+                notes.extend(leave_out::notes(&piece.header.left_out));
             }
             let source = piece.header.source.clone();
             let count = if name.first == number { found.count } else { piece.header.moments.len() };

@@ -19,12 +19,11 @@ use super::index::Index;
 use super::upload::{Frames, Uploader};
 use crate::connect::ask::Target;
 use crate::connect::code::Code;
-use crate::data::archive::ArchiveArgs;
 use crate::data::archive::clock::{ClockWatch, SKEW_MS};
 use crate::data::archive::file::{Start, Writer};
 use crate::data::archive::leave_out::{Crossing, Without};
-use crate::data::capture::{Capture, Definitions, INTERVAL, Loss, Moment, Purpose, is_refusal};
-use crate::data::loader::unix_ms;
+use crate::data::archive::{ArchiveArgs, needs_new_base, next_due};
+use crate::data::capture::{Capture, Definitions, INTERVAL, Moment, Purpose, is_refusal};
 use crate::data::storage::{Place, is_outage, temporary_file};
 use crate::{note, say, time};
 
@@ -53,7 +52,7 @@ struct Chain {
     capture: Capture,
     draft: Draft,
     due: Instant,
-    /// Those of its last moment.
+    /// The definitions of its last moment.
     definitions: Option<Definitions>,
 }
 
@@ -65,7 +64,7 @@ struct LastBase {
     later_bytes: u64,
 }
 
-/// The uploader's word on one piece.
+/// A piece that the uploader has stored.
 struct Stored {
     last_ms: u64,
     bytes: u64,
@@ -80,7 +79,7 @@ struct Copied {
 
 /// Writes an archive.
 pub struct Recorder<'a> {
-    /// It knows all members, because the node that was named may have failed since the start.
+    /// The source, with all members as fallbacks, because the node that was named may have failed since the start.
     target: Target,
     args: &'a ArchiveArgs,
     place: Place,
@@ -164,7 +163,7 @@ impl Chain {
     async fn next_moment(&mut self, left_out: &[u16]) -> Result<Moment> {
         let mut sink = Without { databases: left_out, sink: &mut self.draft.writer };
         let moment = self.capture.next_moment(&mut sink, self.due, |_, _| {}).await?;
-        self.due = (self.due + INTERVAL).max(Instant::now() + INTERVAL / 2);
+        self.due = next_due(self.due);
         Ok(moment)
     }
 }
@@ -315,7 +314,7 @@ impl<'a> Recorder<'a> {
 
     fn take_moment(&mut self, moment: Result<Moment>) -> Result<()> {
         let mut moment = match moment {
-            Err(error) if error.is::<Loss>() || error.is::<Crossing>() => {
+            Err(error) if needs_new_base(&error) => {
                 note(self.args.new_base_note(&error, self.last_ms));
                 return self.end_chain();
             }
@@ -341,7 +340,7 @@ impl<'a> Recorder<'a> {
 
     /// Warns of a wrong clock. A moment that is a little before the last one gets a later time.
     fn place_in_time(&mut self, moment: &mut Moment) {
-        self.clock.observe(moment.unix_ms, unix_ms(), self.began.elapsed()).into_iter().for_each(note);
+        self.clock.warn_of_error(moment.unix_ms, self.began.elapsed());
         if moment.unix_ms + SKEW_MS >= self.last_ms {
             moment.unix_ms = moment.unix_ms.max(self.last_ms + 1);
         }
@@ -408,8 +407,9 @@ fn base_of_last(index: &Index) -> Result<Option<LastBase>> {
     };
     let is_whole =
         |position| (position..index.pieces.len()).all(|position| index.gap_after(position).is_none());
-    Ok(base.filter(|base| index.position_of(base.number).is_some_and(is_whole)).map(|base| {
-        let (bytes, later_bytes) = index.bytes_from(base);
-        LastBase { unix_ms: base.unix_ms, bytes, later_bytes }
+    Ok(base.filter(|base| index.position_of(base.number).is_some_and(is_whole)).map(|base| LastBase {
+        unix_ms: base.unix_ms,
+        bytes: index.bytes_of(base),
+        later_bytes: index.bytes_after(base),
     }))
 }

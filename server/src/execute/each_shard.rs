@@ -93,10 +93,11 @@ pub(super) async fn read(
             let (core, log) = shard.core_and_log();
             execute(core, &log)
         };
-        if !matches!(executed, Err(Refusal::Locked)) {
+        if !executed.as_ref().is_err_and(Refusal::waits) {
             return executed;
         }
-        let footprint = Footprint::of_shards([shard].into_iter()).with_locks();
+        let mut footprint = Footprint::of_shards([shard].into_iter()).with_locks();
+        footprint.lists = true;
         let mut transaction = Transaction::begin(&handle, caller, footprint).await?;
         let executed = transaction.act_with_log(shard, execute);
         let waits = transaction.finish();

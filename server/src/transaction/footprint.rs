@@ -2,7 +2,7 @@
 
 use carousel_commands::{filled_keys, is_flush};
 use carousel_node::limits;
-use carousel_protocol::command_table::{CommandSpec, Flags};
+use carousel_protocol::command_table::{CommandId, CommandSpec, Flags};
 use carousel_protocol::resp::Argv;
 use carousel_protocol::{ShardId, SlotId, key_slot};
 use carousel_shard::command::OwnedCommand;
@@ -154,6 +154,8 @@ pub(crate) struct Footprint {
     pub(crate) writes: bool,
     /// It may give elements to clients that are blocked in a move.
     pub(crate) fills: bool,
+    /// It counts or lists the keys of all slots that are led here.
+    pub(crate) lists: bool,
     pub(super) has_scripts: bool,
     /// Its script adds no slots, so it needs no script lock.
     pub(crate) is_confined: bool,
@@ -207,6 +209,7 @@ impl Footprint {
                 this.has_scripts = true;
                 this.script_bytes += argv.parts().0.len();
             }
+            this.lists |= matches!(spec.id, CommandId::DbSize | CommandId::Keys | CommandId::RandomKey);
             this.writes |= may_write_by_flags(handle, spec, argv);
             if is_write(spec) {
                 this.need.add(handle, spec, argv);

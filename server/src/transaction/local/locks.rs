@@ -187,6 +187,13 @@ impl Attempt<'_> {
                 return Err(NotBegun::refused_on(&shard, refusal));
             }
         }
+        let has_all_slots = footprint.slots.on(shard.id) == Some(&LockRequest::All);
+        if footprint.lists
+            && has_all_slots
+            && let Err(refusal) = shard.core.admit_listing(self.now)
+        {
+            return Err(NotBegun::refused_on(&shard, refusal));
+        }
         if footprint.need.grows
             && let Err(refusal) = self.admit_growth(&mut shard, footprint)
         {

@@ -282,7 +282,7 @@ impl Shard {
             }
             taken = self.take_room(request, self.slots.len(), &room)?;
         } else if lists_keys(request) && self.config.is_member() {
-            self.admit_listing(now, request)?;
+            self.begin_listing(now, request)?;
         }
         let start = out.len();
         let sizes = is_flush(request.spec).then(|| self.memory.slot_sizes(&self.slots, &self.tables));
@@ -306,17 +306,34 @@ impl Shard {
     }
 
     /// Admits a read of all slots that are led here, as a read of each of them would be.
-    fn admit_listing(&mut self, now: Now, request: Request<'_>) -> Result<(), Refusal> {
-        // Without an early exit, the compiler compares many slots at once.
-        let is_deposed = self.slots.serve.iter().fold(false, |any, serve| any | (*serve == Serve::Deposed));
-        // No node lists such slots until the map names a successor.
-        if is_deposed || request.spec.id == CommandId::Scan && self.config.is_named_for_down_slots() {
-            return Err(Refusal::Park(TRY_AGAIN.into()));
+    ///
+    /// # Errors
+    /// The read should wait for a new primary, or for the lease.
+    pub fn admit_listing(&mut self, now: Now) -> Result<(), Refusal> {
+        if !self.config.is_member() {
+            return Ok(());
         }
         self.config.check_lease(now);
+        // Without an early exit, the compiler compares many slots at once.
+        let has = |wanted: Serve| self.slots.serve.iter().fold(false, |any, serve| any | (*serve == wanted));
+        // No node lists a deposed slot until the map names a successor. A frozen one may be gone before its replicas confirm the read.
+        if has(Serve::Deposed) || self.config.lease.has_expired && has(Serve::Frozen) {
+            return Err(Refusal::Park(TRY_AGAIN.into()));
+        }
+        if self.config.lease.has_expired {
+            self.listed_slots().try_for_each(|slot| self.slots.admit_by_lease(&self.config, slot))?;
+        }
+        Ok(())
+    }
+
+    /// As [`Self::admit_listing`], for a request that is then executed.
+    fn begin_listing(&mut self, now: Now, request: Request<'_>) -> Result<(), Refusal> {
+        if request.spec.id == CommandId::Scan && self.config.is_named_for_down_slots() {
+            return Err(Refusal::Park(TRY_AGAIN.into()));
+        }
+        self.admit_listing(now)?;
         if self.config.lease.has_expired {
             let listed = Vec::from_iter(self.listed_slots());
-            listed.iter().try_for_each(|slot| self.slots.admit_by_lease(&self.config, *slot))?;
             self.confirm_without_lease(&listed);
         }
         Ok(())

@@ -32,7 +32,7 @@ BIG = 700
 
 
 def documented_operations():
-    table = (DOCS / "develop/changes.md").read_text().split("## Operations")[1].split("\n## ")[0]
+    table = (DOCS / "reference/data-types.md").read_text().split("## Operations")[1].split("\n## ")[0]
     cells = [row.split("|")[1] for row in table.splitlines() if row.startswith("| `")]
     return {name for cell in cells for name in re.findall(r"`(\w+)`", cell)}
 

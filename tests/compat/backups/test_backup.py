@@ -99,7 +99,9 @@ def assert_same_data(source, copy):
 def test_the_steps_of_the_manual_restore_every_type_and_export_it_to_redis_8(tmp_path):
     source, target = lone(tmp_path, shards=3), lone(tmp_path, shards=2)
     fill_with_every_type(source)
-    steps = re.findall(r"^    \$ (.*)$", MANUAL.read_text(), re.MULTILINE)
+    sections = dict(section.split("\n", 1) for section in MANUAL.read_text().split("\n## "))
+    text = "".join(sections[title] for title in ("Take a backup", "Restore", "Export to Redis"))
+    steps = re.findall(r"^ +\$ (.*)$", text, re.MULTILINE)
     assert len(steps) == 7
     environment = os.environ | {"PATH": f"{harness.BIN_DIR}:{os.environ['PATH']}"}
     for step in steps:

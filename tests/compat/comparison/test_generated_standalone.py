@@ -1,7 +1,7 @@
 """Connections that are spread over a standalone cluster get the replies and the pushes of one Redis.
 
 The requests come from the whole command table: plain, in MULTI and in scripts. `accepted_standalone.py` has the
-exceptions, which are those of docs/start/choosing.md. `GENERATED_SEED` chooses the requests.
+exceptions, which are those of docs/reference/modes.md. `GENERATED_SEED` chooses the requests.
 """
 
 import re
@@ -417,7 +417,7 @@ def test_every_command_is_drawn_or_has_a_reason(ports):
 
 
 def test_the_exceptions_are_those_of_the_manual():
-    section = (DOCS / "start/choosing.md").read_text().split("### A standalone cluster\n")[1].split("\n#")[0]
+    section = (DOCS / "reference/modes.md").read_text().split("## A standalone cluster\n")[1].split("\n#")[0]
     rows = re.findall(r"^\| (.+?) \|", section, re.MULTILINE)[1:]
     assert rows == [limit.text for limit in accepted_standalone.LIMITS]
     assert all(bool(limit.example) != bool(limit.no_example) for limit in accepted_standalone.LIMITS)

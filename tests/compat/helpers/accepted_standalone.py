@@ -1,6 +1,6 @@
 """Where a standalone cluster differs from one Redis. `accepted.py` and `accepted_events.py` apply as well.
 
-`LIMITS` has one entry for each row of the table in docs/start/choosing.md, in the same order. `IN_EVERY_MODE` quotes
+`LIMITS` has one entry for each row of the table in docs/reference/modes.md, in the same order. `IN_EVERY_MODE` quotes
 the pages to which that page refers.
 """
 
@@ -36,7 +36,7 @@ class Limit:
     gets: str = ""
     #: Why it has no example.
     no_example: str = ""
-    page: str = "start/choosing.md"
+    page: str = "reference/modes.md"
 
 
 def names_of(command):
@@ -172,7 +172,7 @@ IN_EVERY_MODE = [
     Limit(
         "`FUNCTION LOAD`, `DELETE`, `FLUSH` and `RESTORE` are refused inside `MULTI`",
         queues("FUNCTION|LOAD", "FUNCTION|DELETE", "FUNCTION|FLUSH", "FUNCTION|RESTORE"),
-        page="develop/scripting.md",
+        page="develop/transactions.md",
     ),
     Limit(
         "`SETUSER`, `DELUSER`, `LOAD` and `SAVE` are refused inside `MULTI`",

@@ -114,7 +114,6 @@ class Reader:
         elif "--duration" in command:
             self.load = self.spawn(command, "load")
         elif command.startswith("kill -9 "):
-            self.await_load()
             os.kill(int(self.pids[command.split()[-1]]), signal.SIGKILL)
         elif " cli " in command:
             # Without a terminal, `cli` prints bare values.
@@ -162,6 +161,7 @@ def test_the_tour(reader):
     assert steps
     for step in steps:
         reader.follow(step)
+    reader.await_load()
 
 
 def test_output_that_differs_from_the_page_is_noticed():

@@ -254,8 +254,8 @@ def test_a_replica_sees_its_link_down_while_the_source_gives_no_moment(tmp_path,
 
 
 def test_the_rules_of_the_manual_are_enough_for_both_users(tmp_path, node, server):
-    page = (Path(__file__).parents[3] / "docs/operate/bridge.md").read_text()
-    rules = [line.split() for line in page.splitlines() if line.strip().startswith("ACL SETUSER")]
+    page = (Path(__file__).parents[3] / "docs/reference/migration.md").read_text()
+    rules = [line.split() for line in page.splitlines() if line.strip().startswith("ACL SETUSER bridge")]
     for one, rule in zip((node, server), rules, strict=True):
         call(one, *rule)
     call(node, "RPUSH", "list", 1)

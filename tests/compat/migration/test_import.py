@@ -32,6 +32,7 @@ from importing import (
 from test_tls import Certificates
 
 PAGE = (Path(__file__).parents[3] / "docs/start/moving-from-redis.md").read_text()
+REFERENCE = (Path(__file__).parents[3] / "docs/reference/migration.md").read_text()
 long = pytest.mark.long
 
 
@@ -446,7 +447,7 @@ def test_the_documented_user_imports_over_tls(place, target):
     certificates = Certificates(place)
     [port] = harness.free_ports(1)
     origin = source(place, "redis 7", "--tls-port", port, *certificates.settings).start()
-    call(origin, *re.search(r"^ACL SETUSER .*", PAGE, re.MULTILINE)[0].split())
+    call(origin, *re.search(r"^ACL SETUSER importer .*", REFERENCE, re.MULTILINE)[0].split())
     fill(origin, 100)
     tls = ["--from-cacert", certificates.ca, "--from-cert", certificates.cert, "--from-key", certificates.key]
     arguments = ["--from", f"{harness.HOST}:{port}", *tls, "--from-user", "importer", "--from-password"]

@@ -1,7 +1,8 @@
 //! Connections to one node, made when first needed and again after they broke.
 
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use tokio::sync::watch;
 
 use crate::connection::session::{OpenError, Selection, Session};
 use crate::{Address, ConnectOptions, Connection};
@@ -13,17 +14,18 @@ pub(crate) struct Pool {
     options: ConnectOptions,
     session: Session,
     selection: Selection,
-    places: Vec<Place>,
+    places: Vec<Arc<Mutex<Place>>>,
 }
 
 #[derive(Debug, Default)]
 struct Place {
-    connection: Mutex<Option<Connection>>,
-    /// Held while connecting, so that a node that is down is tried once and not once per request.
-    connecting: tokio::sync::Mutex<Option<OpenError>>,
-    /// Counts finished attempts to connect.
-    tries: AtomicU64,
+    connection: Option<Connection>,
+    /// The running attempt to connect.
+    attempt: Option<Attempt>,
 }
+
+/// Has the result of an attempt to connect, once that has ended.
+type Attempt = watch::Receiver<Option<Result<Connection, OpenError>>>;
 
 impl Pool {
     pub(crate) fn new(
@@ -33,60 +35,105 @@ impl Pool {
         selection: Selection,
         size: usize,
     ) -> Self {
-        let places = (0..size.max(1)).map(|_| Place::default()).collect();
+        let places = (0..size.max(1)).map(|_| Arc::default()).collect();
         Self { address, options, session, selection, places }
-    }
-
-    /// The connection that `dice` chooses, if it is open.
-    pub(crate) fn live(&self, dice: u64) -> Option<Connection> {
-        self.place(dice).live()
     }
 
     /// The connection that `dice` chooses, connected if it was not.
     ///
-    /// Of many callers that meet a broken connection one connects; the others share its success or failure.
+    /// All callers that meet a broken connection share one attempt, and wake together when it ends. If each woke the next, a busy
+    /// runtime would gain waiters faster than it loses them, and would never connect again.
     pub(crate) async fn get(&self, dice: u64) -> Result<Connection, OpenError> {
-        let place = self.place(dice);
-        if let Some(connection) = place.live() {
-            return Ok(connection);
-        }
-        let tries = place.tries.load(Ordering::Acquire);
-        let mut last = place.connecting.lock().await;
-        if let Some(connection) = place.live() {
-            return Ok(connection);
-        }
-        if let Some(error) = last.as_ref()
-            && place.tries.load(Ordering::Acquire) != tries
-        {
-            return Err(error.clone());
-        }
-        let result =
-            Connection::connect_for(&self.address, &self.options, self.session, self.selection).await;
-        *last = result.as_ref().err().cloned();
-        *place.slot() = result.as_ref().ok().cloned();
-        place.tries.fetch_add(1, Ordering::Release);
-        result
+        let mut attempt = {
+            let shared = self.place(dice);
+            let mut place = lock(shared);
+            if let Some(connection) = place.live() {
+                return Ok(connection);
+            }
+            // An attempt also ends with the runtime that has begun it.
+            let running = place.attempt.take().filter(|attempt| attempt.has_changed().is_ok());
+            let attempt = running.unwrap_or_else(|| self.begin_attempt(shared.clone()));
+            place.attempt.insert(attempt).clone()
+        };
+        let ended = attempt.wait_for(Option::is_some).await.ok().and_then(|result| result.clone());
+        ended.unwrap_or_else(|| Err(OpenError::Failed("the client is shutting down".into())))
+    }
+
+    /// Connects in a task, so that a slow attempt still serves later calls if its first caller gives up.
+    fn begin_attempt(&self, place: Arc<Mutex<Place>>) -> Attempt {
+        let (publish, attempt) = watch::channel(None);
+        let address = self.address.clone();
+        let options = self.options.clone();
+        let session = self.session;
+        let selection = self.selection;
+        tokio::spawn(async move {
+            let result = Connection::connect_for(&address, &options, session, selection).await;
+            *lock(&place) = Place { connection: result.as_ref().ok().cloned(), attempt: None };
+            publish.send_replace(Some(result));
+        });
+        attempt
+    }
+
+    /// The connection that `dice` chooses, if it is open.
+    pub(crate) fn live(&self, dice: u64) -> Option<Connection> {
+        lock(self.place(dice)).live()
     }
 
     /// No further caller gets `connection`, which [`Self::get`] gave for the same `dice`.
     pub(crate) fn discard(&self, dice: u64, connection: &Connection) {
-        let mut slot = self.place(dice).slot();
-        if slot.as_ref().is_some_and(|current| current.is_same(connection)) {
-            *slot = None;
-        }
+        lock(self.place(dice)).connection.take_if(|current| current.is_same(connection));
     }
 
-    fn place(&self, dice: u64) -> &Place {
+    fn place(&self, dice: u64) -> &Arc<Mutex<Place>> {
         &self.places[(dice % self.places.len() as u64) as usize]
     }
 }
 
 impl Place {
-    fn slot(&self) -> std::sync::MutexGuard<'_, Option<Connection>> {
-        self.connection.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
-    }
-
     fn live(&self) -> Option<Connection> {
-        self.slot().as_ref().filter(|connection| !connection.is_closed()).cloned()
+        self.connection.as_ref().filter(|connection| !connection.is_closed()).cloned()
+    }
+}
+
+fn lock(place: &Mutex<Place>) -> MutexGuard<'_, Place> {
+    place.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicU64, Ordering};
+    use std::task::Poll;
+    use std::time::Duration;
+
+    use tokio::net::TcpListener;
+    use tokio::task::JoinSet;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn all_waiters_for_a_connection_wake_in_one_pass_of_a_busy_runtime() {
+        let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = Address::new("127.0.0.1", silent.local_addr().unwrap().port()).unwrap();
+        let options = ConnectOptions { connect_timeout: Duration::from_millis(100), ..Default::default() };
+        let pool = Arc::new(Pool::new(address, options, Session::Plain, Selection::default(), 1));
+        let passes = Arc::new(AtomicU64::new(0));
+        let counted = passes.clone();
+        tokio::spawn(std::future::poll_fn(move |context| {
+            counted.fetch_add(1, Ordering::Relaxed);
+            context.waker().wake_by_ref();
+            Poll::<()>::Pending
+        }));
+
+        let mut waiters = JoinSet::new();
+        for _ in 0..500 {
+            let pool = pool.clone();
+            let passes = passes.clone();
+            waiters.spawn(async move {
+                assert!(pool.get(0).await.is_err());
+                passes.load(Ordering::Relaxed)
+            });
+        }
+        let woken_in = waiters.join_all().await;
+        assert!(woken_in.iter().max().unwrap() - woken_in.iter().min().unwrap() <= 1, "{woken_in:?}");
     }
 }

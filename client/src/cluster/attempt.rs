@@ -41,12 +41,11 @@ impl ClusterClient {
             return Ok(connection);
         }
         let started = Instant::now();
-        // In a task, so that a slow connect still completes for later calls if this one gives up.
-        let mut connecting = tokio::spawn(async move { pool.get(dice).await });
+        let mut connecting = pin!(pool.get(dice));
         let mut budget = patience(Stage::Connect, Duration::ZERO);
         loop {
-            if let Ok(ended) = tokio::time::timeout(budget, &mut connecting).await {
-                return ended.unwrap_or_else(|error| Err(OpenError::Failed(error.to_string())));
+            if let Ok(ended) = tokio::time::timeout(budget, connecting.as_mut()).await {
+                return ended;
             }
             budget = patience(Stage::Connect, started.elapsed());
             if budget.is_zero() {

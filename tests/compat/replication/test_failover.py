@@ -147,6 +147,8 @@ def test_a_rolling_restart_gives_no_error(steady_cluster):
     cluster = steady_cluster
     argv = [harness.BIN_DIR / "cluster-admin", "--node", cluster.nodes[0].address, "load", "--json", "--fill"]
     argv += ["--keys", "1000", "--rate", "2000", "--mix", "1:1", "--duration", "10m"]
+    # A slow machine then lowers the rate. A backlog would grow until its requests miss their deadline.
+    argv += ["--max-outstanding", "64"]
     with subprocess.Popen(argv, stdout=subprocess.PIPE, text=True, preexec_fn=harness.die_with_parent) as load:
         try:
             await_reads(cluster)

@@ -17,6 +17,8 @@ from ports import Client
 HISTOGRAM = "carousel_request_duration_seconds"
 #: How long a test keeps a request waiting.
 WAIT_SECONDS = 0.3
+#: How long a client does not read.
+PAUSE_SECONDS = 1.5
 
 
 @dataclass(frozen=True)
@@ -149,14 +151,27 @@ def test_nothing_is_counted_without_latency_tracking():
         assert latency(node) == Latency(requests=0, seconds=0, slow=0)
 
 
+def pause_at_full_socket(node, client):
+    """Returns after a pause in which the node has completed no request, so none was still waiting for a slow link."""
+    eventually("the first reply arrives", client.has_input)
+
+    def stands_still():
+        before = latency(node).requests
+        time.sleep(PAUSE_SECONDS)
+        return latency(node).requests == before
+
+    eventually("the replies fill the socket", stands_still)
+
+
 def test_the_time_for_which_a_client_does_not_read_is_left_out(node):
     with Client(node.port) as client:
         assert client.call("SET", "large", "x" * 500_000) == "OK"
         before = latency(node)
+        began = time.monotonic()
         client.send(*[["GET", "large"]] * 40)
-        eventually("the replies fill the socket", lambda: client.has_input())
-        time.sleep(4 * WAIT_SECONDS)
+        pause_at_full_socket(node, client)
         assert len(client.replies(40)) == 40
+        without_pause = time.monotonic() - began - PAUSE_SECONDS
         counted = latency(node) - before
-    # Some 20 requests were behind the full socket.
-    assert counted.requests == 40 and counted.seconds < 40 * WAIT_SECONDS
+    # Some 20 requests were behind the full socket. With the pause, they alone would pass this bound on an idle machine.
+    assert counted.requests == 40 and counted.seconds < 40 * without_pause

@@ -7,7 +7,7 @@
 # The nodes redirect clients to their host names, so clients must be in the network carousel_default.
 #
 # With CAROUSEL_STANDALONE=yes, a new cluster behaves as one Redis at carousel:6379, and redirects no client. See
-# docs/start/standalone.md.
+# docs/start/choosing.md.
 name: carousel
 
 x-image: &image

@@ -127,7 +127,7 @@ pub struct DownRange {
     pub first: u16,
     /// Last slot, inclusive.
     pub last: u16,
-    /// Why, and what brings it back.
+    /// Why.
     pub reason: String,
 }
 
@@ -242,6 +242,15 @@ pub struct HealthReport {
     /// The last moment that an archive has reported as stored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_archived: Option<StoredMoment>,
+    /// Ids of the members that have not reported their keys and sizes. All totals leave them out.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub uncounted: Vec<String>,
+    /// By the id of each node that has synced its log lately: the median time of those syncs, in microseconds.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub sync_us: BTreeMap<String, u64>,
+    /// By the id of each member that has a web console at its announced host: the URL.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub consoles: BTreeMap<String, String>,
 }
 
 /// Part of [`HealthReport`]: a moment that can be restored.
@@ -318,6 +327,9 @@ pub struct NodeProblem {
     pub kind: String,
     /// A line for the operator, with the node's address.
     pub text: String,
+    /// What to do. Version 0.6.0 has that in `text`.
+    #[serde(default)]
+    pub remedy: String,
 }
 
 impl HealthReport {
@@ -346,6 +358,9 @@ impl From<StatusReport> for HealthReport {
             durability: None,
             last_backup: None,
             last_archived: None,
+            uncounted: Vec::new(),
+            sync_us: BTreeMap::new(),
+            consoles: BTreeMap::new(),
         }
     }
 }

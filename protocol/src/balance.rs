@@ -19,20 +19,20 @@ pub const KEY_BYTES_SHOWN: usize = 256;
 /// The busiest and largest keys and slots of a cluster. Each list begins with its highest entry.
 ///
 /// A request is a command on keys. A script or transaction counts once for each of its commands. Rates are averages of the last
-/// few seconds.
+/// few seconds. All sizes are without compression: how well one value compresses would say something about other values.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub struct Top {
     /// Requests on all nodes.
     pub requests_per_s: f64,
-    /// Memory of all keys, counting one copy of each.
+    /// The size of all keys, counting one copy of each.
     pub bytes: u64,
     /// Estimated from a sample of the requests.
     pub busiest_keys: Vec<BusyKey>,
     /// Counted exactly.
     pub busiest_slots: Vec<SlotFigures>,
-    /// By memory.
+    /// By size.
     pub largest_keys: Vec<LargeKey>,
-    /// By memory.
+    /// By size.
     pub largest_slots: Vec<SlotFigures>,
     /// A node is still searching for its largest keys, so that list may be incomplete.
     pub is_searching: bool,
@@ -72,7 +72,7 @@ pub struct LargeKey {
     /// As `TYPE` answers.
     #[serde(rename = "type")]
     pub value_type: String,
-    /// Memory of one copy.
+    /// The size of one copy.
     pub bytes: u64,
 }
 
@@ -87,7 +87,7 @@ pub struct SlotFigures {
     pub requests_per_s: f64,
     /// Keys in all databases.
     pub keys: u64,
-    /// Memory of one copy.
+    /// The size of one copy.
     pub bytes: u64,
 }
 
@@ -141,11 +141,26 @@ pub struct IndivisibleSlot {
     pub key: Option<String>,
 }
 
-/// A key's name as [`printable`] writes it. A name longer than [`KEY_BYTES_SHOWN`] is cut and ends with `...`.
+/// A key's name as [`printable`] writes it. Of a name longer than [`KEY_BYTES_SHOWN`], `...` replaces the middle.
 pub fn key_text(key: &[u8]) -> String {
-    let (shown, rest) = key.split_at(key.len().min(KEY_BYTES_SHOWN));
-    let text = printable(shown);
-    if rest.is_empty() { text } else { text + "..." }
+    match ends_of_long(key) {
+        Some([start, end]) => format!("{}...{}", printable(start), printable(end)),
+        None => printable(key),
+    }
+}
+
+/// Appends a name of bounded length that stands for the key: it has the same [`key_text`], and differs from that of other keys.
+pub fn push_bounded_name(names: &mut Vec<u8>, key: &[u8]) {
+    let Some([start, end]) = ends_of_long(key) else { return names.extend_from_slice(key) };
+    names.extend_from_slice(start);
+    names.extend_from_slice(&xxhash_rust::xxh3::xxh3_64(key).to_le_bytes());
+    names.extend_from_slice(end);
+}
+
+/// The two parts that are shown of a long name.
+fn ends_of_long(key: &[u8]) -> Option<[&[u8]; 2]> {
+    let half = KEY_BYTES_SHOWN / 2;
+    (key.len() > KEY_BYTES_SHOWN).then(|| [&key[..half], &key[key.len() - half..]])
 }
 
 #[cfg(test)]
@@ -159,6 +174,19 @@ mod tests {
         }
         assert_eq!(key_text(b"a\x1b[2J\r\n\0\xff\\x41"), r"a\x1b[2J\x0d\x0a\x00\xff\\x41");
         assert_eq!(key_text("\u{202e}\u{9b}".as_bytes()), r"\xe2\x80\xae\xc2\x9b");
-        assert_eq!(key_text(&[b'k'; 300]), "k".repeat(256) + "...");
+    }
+
+    #[test]
+    fn long_names_keep_both_ends_and_stay_apart() {
+        let key = |middle: &str| format!("{}{middle}{}z", "a".repeat(200), "b".repeat(200));
+        let bounded = |key: String| {
+            let mut name = Vec::new();
+            push_bounded_name(&mut name, key.as_bytes());
+            name
+        };
+        assert_eq!(key_text(key("1").as_bytes()), format!("{}...{}z", "a".repeat(128), "b".repeat(127)));
+        assert_eq!(key_text(&bounded(key("1"))), key_text(key("1").as_bytes()));
+        assert_ne!(bounded(key("1")), bounded(key("2")));
+        assert!(bounded(key("1")).len() < 300);
     }
 }

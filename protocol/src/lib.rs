@@ -4,8 +4,10 @@
 pub mod admin;
 pub mod balance;
 pub mod command_table;
+pub mod databases;
 #[doc(hidden)]
 pub mod feed;
+pub mod health;
 pub mod ids;
 mod key_crc;
 pub mod locks;

@@ -2,69 +2,134 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::health::{Advice, Severity, pages};
+
 /// One note.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Note {
     /// What it is about.
     pub code: NoteCode,
-    /// One line for the operator. Its words may change in any version.
+    /// What is the case, in one line. Its words may change in any version.
     pub text: String,
 }
 
-/// What a note is about. In JSON it is in lower case, with hyphens.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
-pub enum NoteCode {
+/// Each row has a code, its name in JSON, and its [`Advice`]: severity, summary, page and remedy.
+macro_rules! codes {
+    ($($(#[$meta:meta])* $code:ident = $name:literal, $severity:ident, $summary:literal, $page:ident, $remedy:literal;)*) => {
+        /// What a note is about.
+        #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+        #[non_exhaustive]
+        pub enum NoteCode {
+            $($(#[$meta])* #[serde(rename = $name)] $code,)*
+        }
+
+        impl NoteCode {
+            /// Its name in JSON.
+            pub fn name(self) -> &'static str {
+                match self {
+                    $(Self::$code => $name,)*
+                }
+            }
+
+            /// How much such a note matters, and what to do.
+            pub fn advice(self) -> Advice {
+                match self {
+                    $(Self::$code => Advice {
+                        severity: Severity::$severity,
+                        summary: $summary,
+                        remedy: $remedy,
+                        manual: pages::$page,
+                    },)*
+                }
+            }
+        }
+    };
+}
+
+codes! {
     /// The node is in no cluster.
-    NoCluster,
+    NoCluster = "no-cluster", Note, "Lone node", CREATE,
+        "To keep its keys on several nodes, create a cluster with 'create'.";
     /// The node serves no data, for example because it was removed.
-    NodeRefusesData,
+    NodeRefusesData = "node-refuses-data", Warning, "This node serves no data", ALARMS,
+        "Send clients to another node, and read this node's log.";
     /// The cluster has one member.
-    OneNode,
+    OneNode = "one-node", Note, "One node", RESIZE,
+        "Add two more with 'add-node'.";
     /// The cluster has two members.
-    TwoNodes,
+    TwoNodes = "two-nodes", Note, "Two nodes", RESIZE,
+        "Add a third.";
     /// N is 1.
-    OneCopy,
+    OneCopy = "one-copy", Note, "One copy", CONSISTENCY,
+        "Raise N with 'quorum --replicas 3'.";
     /// W is as large as a replica set.
-    WriteNeedsEveryCopy,
+    WriteNeedsEveryCopy = "write-needs-every-copy", Note, "No spare copy", CONSISTENCY,
+        "Add copies, or lower W with 'quorum --write-quorum'.";
     /// W is 1, with more copies than that.
-    WriteQuorumOne,
+    WriteQuorumOne = "write-quorum-one", Note, "Writes can be lost", CONSISTENCY,
+        "To lose none, run 'quorum --write-quorum 2'.";
     /// N is above the number of members.
-    TooFewNodes,
+    TooFewNodes = "too-few-nodes", Note, "Too few nodes", RESIZE,
+        "Add nodes, or lower N with 'quorum --replicas'.";
     /// Slots have fewer copies than the members could hold.
-    MissingCopies,
+    MissingCopies = "missing-copies", Warning, "Copies are missing", RESIZE,
+        "Start or remove the nodes that are down, and run 'rebalance'.";
     /// A dead member's copies are or were rebuilt elsewhere.
-    CopiesRebuilt,
+    CopiesRebuilt = "copies-rebuilt", Note, "Copies rebuilt", NODE_DOWN,
+        "Run 'rebalance' when it is up, or 'remove-node --force' if it is gone for good.";
     /// A member has failed or restarted, and leads no slot yet.
-    NodeOnStandby,
+    NodeOnStandby = "node-on-standby", Activity, "Recovering", RESTART,
+        "Nothing, if it runs: it gets its primary slots back once it is healthy.";
     /// A member has been drained.
-    NodeDrained,
+    NodeDrained = "node-drained", Note, "Node drained", RESTART,
+        "Restart it or run 'rebalance' when it should lead slots again.";
     /// A recovery may have lost acknowledged writes.
-    WritesMayBeLost,
+    WritesMayBeLost = "writes-may-be-lost", Warning, "Writes may be lost", NODE_DOWN,
+        "Check the files that the old primary sets aside when it returns, or restore from a backup.";
     /// Half of the voters are down, or more.
-    NoMajority,
+    NoMajority = "no-majority", Fault, "No majority", LOST_VOTERS,
+        "Start those nodes, or run 'recover-config --accept-data-loss' if they are gone for good.";
     /// A peer port is open beyond loopback, without a secret.
-    OpenPeerPort,
+    OpenPeerPort = "open-peer-port", Warning, "Peer port open", SECURITY,
+        "Finish the upgrade. The cluster makes a secret once all its nodes are upgraded.";
     /// Some member has not proved the cluster secret.
-    SecretNotEnforced,
+    SecretNotEnforced = "secret-not-enforced", Warning, "Secret not enforced", SECURITY,
+        "Start those nodes, with cluster-secret-file if the others have one, or remove them.";
     /// Databases are changing their mode.
-    ChangingMode,
+    ChangingMode = "changing-mode", Activity, "Changing mode", MODES,
+        "Wait, or remove what the change waits for.";
     /// The cluster is standalone, but all its databases are sharded.
-    StandaloneButSharded,
+    StandaloneButSharded = "standalone-but-sharded", Note, "All sharded", MODES,
+        "If 'create' was interrupted, run 'mode standalone'.";
     /// The cluster still uses the peer protocol of the last release.
-    UpgradeUnfinished,
+    UpgradeUnfinished = "upgrade-unfinished", Note, "Upgrading", UPGRADE,
+        "Finish the upgrade.";
     /// A member runs a version that is too old to talk to the others.
-    OutdatedNode,
-    /// A member that cannot evict is at its memory limit.
-    MemoryFull,
+    OutdatedNode = "outdated-node", Warning, "Outdated node", UPGRADE,
+        "Bring all nodes to versions that work together.";
+    /// A node that cannot evict is at its memory limit.
+    MemoryFull = "memory-full", Outage, "Memory full", MEMORY,
+        "Delete keys, raise maxmemory, or spread sharded databases over more nodes. For a cache, set maxmemory-policy allkeys-lru.";
     /// A member with the home of a database is near its memory limit.
-    MemoryFilling,
+    MemoryFilling = "memory-filling", Note, "Memory filling", MEMORY,
+        "Delete keys, or raise maxmemory.";
     /// A node's syncs take long.
-    SlowDisk,
+    SlowDisk = "slow-disk", Warning, "Slow disk", SIZING,
+        "Move other programs off that disk, raise its limits, or replace it.";
+    /// The cluster is a standby of another one.
+    Standby = "standby", Activity, "Standby", STANDBY,
+        "To let it take writes, run 'standby --promote'.";
     /// A code of a later version.
     #[serde(other)]
-    Other,
+    Other = "other", Note, "Note", ALARMS,
+        "Look it up in the manual of the node's version.";
+}
+
+impl Note {
+    /// The text and the remedy, for replies whose notes have no codes.
+    pub fn with_remedy(&self) -> String {
+        format!("{} {}", self.text, self.code.advice().remedy)
+    }
 }
 
 impl NoteCode {

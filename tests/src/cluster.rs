@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::process::Stdio;
 
 use carousel_protocol::admin::{HealthReport, Status};
+use carousel_protocol::note::NoteCode;
 use redis::cluster::ClusterClient;
 use redis::cluster_async::ClusterConnection;
 use tokio::io::AsyncWriteExt;
@@ -107,7 +108,8 @@ pub async fn status_at(node: &Server) -> Status {
     assert!([0, TROUBLE].contains(&said.code), "no status: {said:?}");
     let health: HealthReport = serde_json::from_str(&said.out).expect("the status is as documented");
     let status = health.report.status;
-    let has_faults = !health.problems.is_empty() || !health.failed_logs.is_empty();
+    let is_full = health.note_codes.contains(&NoteCode::MemoryFull);
+    let has_faults = is_full || !health.problems.is_empty() || !health.failed_logs.is_empty();
     assert_eq!(said.code == TROUBLE, has_faults || is_in_trouble(&status), "{said:?}");
     status
 }

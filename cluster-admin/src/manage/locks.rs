@@ -126,8 +126,8 @@ fn describe(locks: &[ListedLock]) -> String {
         "lock", "db", "state", "mode", "token", "session", "ttl", "age", "address", "host", "pid", "label",
     ]);
     for lock in locks {
-        let mut rows = rows_of("holds", &lock.holders, lock.holder_count);
-        rows.extend(rows_of("waits", &lock.waiters, lock.waiter_count));
+        let mut rows = rows_of("holds", &lock.holders, lock.holder_count, |entry| held_ms(lock, entry));
+        rows.extend(rows_of("waits", &lock.waiters, lock.waiter_count, |entry| entry.age_ms));
         let mut name = vec![lock.key.clone(), lock.database.to_string()];
         for row in rows {
             table.add_row([std::mem::replace(&mut name, vec![String::new(); 2]), row].concat());
@@ -143,7 +143,17 @@ fn describe(locks: &[ListedLock]) -> String {
     )
 }
 
-fn rows_of(state: &str, entries: &[ListedEntry], total: u64) -> Vec<Vec<String>> {
+/// The time since the grant. Of several holders, an earlier one may have had the lock for longer.
+fn held_ms(lock: &ListedLock, holder: &ListedEntry) -> Option<u64> {
+    lock.held_ms.or(holder.age_ms)
+}
+
+fn rows_of(
+    state: &str,
+    entries: &[ListedEntry],
+    total: u64,
+    age_ms: impl Fn(&ListedEntry) -> Option<u64>,
+) -> Vec<Vec<String>> {
     let row = |entry: &ListedEntry| {
         vec![
             if entry.is_revoked { format!("{state}, revoked") } else { state.to_owned() },
@@ -151,7 +161,7 @@ fn rows_of(state: &str, entries: &[ListedEntry], total: u64) -> Vec<Vec<String>>
             entry.token.to_string(),
             entry.session.clone(),
             seconds(entry.ttl_ms.into()),
-            entry.age_ms.map(|ms| human::duration(Duration::from_millis(ms))).unwrap_or_default(),
+            age_ms(entry).map(|ms| human::duration(Duration::from_millis(ms))).unwrap_or_default(),
             entry.address.clone().unwrap_or_default(),
             entry.host.clone().unwrap_or_default(),
             entry.pid.map(|pid| pid.to_string()).unwrap_or_default(),

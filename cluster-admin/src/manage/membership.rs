@@ -102,6 +102,13 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// Nodes that have just started on a busy machine may be slow to answer.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// What `create` and `playground` say of the mode that they have made.
+pub const STANDALONE_MODE: &str = "mode: standalone, for any Redis client. To spread the keys over all nodes and use cluster \
+                                   clients, leave out --standalone, or run `cluster-admin mode sharded`";
+/// See [`STANDALONE_MODE`].
+pub const SHARDED_MODE: &str = "mode: sharded, for Redis Cluster clients. For a cluster that behaves as one Redis, which suits \
+                                most applications, pass --standalone, or run `cluster-admin mode standalone`";
+
 /// `cluster-admin create`: asks the first node, which does the rest.
 pub async fn create(target: &Target, args: &CreateArgs) -> Result<Verdict> {
     let target = &target.clone().with_connect_timeout(CONNECT_TIMEOUT);
@@ -163,6 +170,7 @@ pub async fn create(target: &Target, args: &CreateArgs) -> Result<Verdict> {
             ));
         }
     }
+    format.text(if args.standalone { STANDALONE_MODE } else { SHARDED_MODE });
     format.notes(&created.notes);
     if is_moving {
         format.text(format!("follow the rebalance: cluster-admin --node {} status --wait", first.node));

@@ -5,7 +5,8 @@ use std::time::Duration;
 use anyhow::Result;
 use carousel_client::Address;
 use carousel_protocol::SlotId;
-use carousel_protocol::admin::{HealthReport, MovePace, Moves, NodeStatus, ReplicaLag, Status, StatusReport};
+use carousel_protocol::admin::{HealthReport, MovePace, NodeStatus, ReplicaLag, Status, StatusReport};
+use carousel_protocol::health::{Finding, Judgement, Severity};
 use comfy_table::Table;
 
 use crate::connect::ask::Target;
@@ -35,10 +36,10 @@ pub struct StatusArgs {
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Ranges of slots that are down which are listed one by one.
-const DOWN_RANGES_SHOWN: usize = 20;
 /// Rows for nodes that need attention, in the summary of a large cluster.
 const TROUBLED_ROWS_MAX: usize = 10;
+/// More nodes without figures are only counted.
+const UNCOUNTED_NAMED_MAX: usize = 5;
 /// A replica that is further behind needs attention.
 const TROUBLED_LAG_MS: u64 = 1_000;
 
@@ -46,52 +47,57 @@ const TROUBLED_LAG_MS: u64 = 1_000;
 pub async fn run(target: &Target, args: &StatusArgs) -> Result<Verdict> {
     let mut all: WithDatabases<HealthReport> = target.carousel(&["STATUS"], TIMEOUT).await?;
     if args.wait && all.reply.report.status.rebalance.is_some() {
-        all.reply.report = wait::for_running(target, all.reply.report, Format::Text).await?;
-        all.reply.move_pace = None;
-        if !all.databases.is_empty() {
-            all.databases = databases_after_move(target, &all.reply.report.status).await?;
-        }
+        let report = wait::for_running(target, all.reply.report, Format::Text).await?;
+        all = status_after_move(target, &report.status).await?;
     }
     let WithDatabases { reply: health, databases } = &all;
+    let judgement = judge(&all, &target.node);
     if args.json {
-        say(serde_json::to_string_pretty(&all)?);
+        say(serde_json::to_string_pretty(&JudgedStatus { status: &all, health: &judgement })?);
     } else {
         let addresses = health.report.status.nodes.iter().map(|node| node.address.as_str());
         let brief = Brief::of(addresses).filter(|_| !args.all);
-        say(show(health, databases, &target.node, brief.as_ref()));
-        let partly_sharded = databases.partly_sharded();
-        if !partly_sharded.is_empty() {
-            // The user may lack the right to see the names of keys.
-            let all = summaries(target, &[]).await.unwrap_or_default();
-            all.iter()
-                .filter(|one| partly_sharded.contains(&one.number))
-                .filter_map(sizes_line)
-                .for_each(say);
-        }
-        if let Some(pace) = &health.move_pace {
-            say(show_pace(pace));
-        }
-        shortened(node_faults(health, &target.node).collect(), brief.as_ref()).into_iter().for_each(say);
-        if health.slots_lacking_copy > 0 {
-            let slots = format!("slots that lack a copy: {}", human::count(health.slots_lacking_copy.into()));
-            say(databases.lacking_copy().filter(|_| databases.are_all_unsharded()).unwrap_or(slots));
-        }
+        let mut lines = show(health, databases, &target.node, brief.as_ref());
+        lines.extend(prefix_sizes(target, databases).await);
+        lines.extend(health.move_pace.as_ref().map(show_pace));
+        lines.extend(show_judgement(&judgement, brief.as_ref()));
+        say(lines.join("\n"));
     }
-    Ok(if health.failed_logs.is_empty() && health.problems.is_empty() {
-        verdict(&health.report.status)
-    } else {
-        Verdict::Bad
-    })
+    Ok(verdict(&judgement))
+}
+
+/// What `--json` prints.
+#[derive(serde::Serialize)]
+struct JudgedStatus<'a> {
+    #[serde(flatten)]
+    status: &'a WithDatabases<HealthReport>,
+    health: &'a Judgement,
+}
+
+/// The judgement of what the node at `asked` has answered.
+pub fn judge(status: &WithDatabases<HealthReport>, asked: &Address) -> Judgement {
+    Judgement::of(&status.reply, status.databases.all(), asked.as_str())
 }
 
 /// Asks the member that has seen the move end. The node that the user named may have left the cluster.
-async fn databases_after_move(target: &Target, status: &Status) -> Result<DatabaseReports> {
+async fn status_after_move(target: &Target, status: &Status) -> Result<WithDatabases<HealthReport>> {
     let witness = status.nodes.iter().find(|node| node.id == status.answered_by);
     let address: Option<Address> = witness.and_then(|node| node.address.parse().ok());
     let mut follower = Follower::new(&target.at(address.unwrap_or_else(|| target.node.clone())));
     follower.learn([target.node.as_str()]);
     follower.learn(status.nodes.iter().map(|node| node.address.as_str()));
-    Ok(follower.ask::<WithDatabases<Status>>(&["STATUS"]).await?.databases)
+    follower.ask(&["STATUS"]).await
+}
+
+/// A line for each partly sharded database.
+async fn prefix_sizes(target: &Target, databases: &DatabaseReports) -> Vec<String> {
+    let partly_sharded = databases.partly_sharded();
+    if partly_sharded.is_empty() {
+        return Vec::new();
+    }
+    // The user may lack the right to see the names of keys.
+    let all = summaries(target, &[]).await.unwrap_or_default();
+    all.iter().filter(|one| partly_sharded.contains(&one.number)).filter_map(sizes_line).collect()
 }
 
 fn show_pace(pace: &MovePace) -> String {
@@ -104,60 +110,51 @@ fn show_pace(pace: &MovePace) -> String {
     )
 }
 
-/// A line for each fault of a running node's disk or links.
-pub fn node_faults(health: &HealthReport, asked: &Address) -> impl Iterator<Item = String> {
-    let problems = health.problems.iter();
-    let lines =
-        problems.map(|problem| format!("{} {}", problem.kind.replace('-', " ").to_uppercase(), problem.text));
-    failed_logs(health, asked).chain(lines)
+/// Each finding with its remedy, and then the summary.
+fn show_judgement(judgement: &Judgement, brief: Option<&Brief<'_>>) -> Vec<String> {
+    let entry = |finding: &Finding| {
+        let label = match finding.severity {
+            Severity::Note => "note: ",
+            Severity::Warning => "warning: ",
+            _ => "",
+        };
+        format!("{label}{}\n  {}", finding.text, advice(finding))
+    };
+    let entries: Vec<_> = judgement.findings.iter().map(entry).collect();
+    let mut lines = brief.map_or_else(|| entries.clone(), |brief| brief.shorten(&entries));
+    lines.push(format!("health: {}", judgement.summary));
+    lines
 }
 
-fn failed_logs(health: &HealthReport, asked: &Address) -> impl Iterator<Item = String> {
-    health.failed_logs.iter().map(move |id| {
-        let node = health.report.status.nodes.iter().find(|node| node.id == *id);
-        let address = node.map_or_else(|| asked.to_string(), |node| node.address.clone());
-        format!("LOG FAILED {address}: it acknowledges no writes. Repair its disk and restart it; its log file has the cause")
-    })
+/// What to do about a finding, and where to read more.
+pub fn advice(finding: &Finding) -> String {
+    format!("{} See docs/{}", finding.remedy, finding.manual)
 }
 
-fn verdict(status: &Status) -> Verdict {
-    // A node without a cluster serves itself; nothing of it is down.
-    let alone = status.cluster_id.is_none();
-    let served = u32::from(SlotId::COUNT) == status.slots_served;
-    let is_well = |node: &NodeStatus| node.reachable && !node.catching_up;
-    let is_whole = status.config_leader.is_some() && status.nodes.iter().all(is_well);
-    let is_good = if alone { !status.waits } else { served && is_whole };
-    if status.slots_down.is_empty() && is_good { Verdict::Good } else { Verdict::Bad }
+fn verdict(judgement: &Judgement) -> Verdict {
+    if judgement.severity >= Severity::Fault { Verdict::Bad } else { Verdict::Good }
 }
 
-fn shortened(lines: Vec<String>, brief: Option<&Brief<'_>>) -> Vec<String> {
-    match brief {
-        Some(brief) => brief.shorten(&lines),
-        None => lines,
-    }
-}
-
+/// The facts and the figures.
 fn show(
     health: &HealthReport,
     databases: &DatabaseReports,
     asked: &Address,
     brief: Option<&Brief<'_>>,
-) -> String {
+) -> Vec<String> {
     let report = &health.report;
     let status = &report.status;
     if status.waits {
-        return format!(
-            "{asked} is a member of a cluster but has lost its configuration. It serves no data until the other members \
-             restore it. Start more than half of the voters"
-        );
+        return Vec::new();
     }
     let Some(cluster_id) = &status.cluster_id else {
-        return format!(
+        return vec![format!(
             "{asked} is not in a cluster. Use `cluster-admin create` to create one, or `add-node` to add it to one"
-        );
+        )];
     };
     let mut lines = vec![headline(cluster_id, status, databases), databases.mode(health.is_standalone)];
     lines.extend(databases.status_table());
+    lines.extend(databases.primary_of_unused_default());
     lines.push(format!(
         "{}; config version {}, led by {}",
         quorums(report, unit(databases)),
@@ -167,9 +164,11 @@ fn show(
     lines.extend(health.durability.iter().map(|durability| durability.text.clone()));
     match brief {
         Some(_) => lines.extend(summary(health, databases)),
-        None => lines.push(table(report, &status.nodes, databases).to_string()),
+        None => lines.push(table(health, &status.nodes, databases).to_string()),
     }
     lines.push("U up, D unreachable; V voter in the config group, L learner".to_owned());
+    lines.extend(uncounted(health));
+    lines.extend(sync_times(health, brief.is_some()));
     lines.extend(compression(health));
     if health.compression_pending_keys > 0 {
         let keys = human::plural(health.compression_pending_keys, "key");
@@ -187,17 +186,43 @@ fn show(
         ));
     }
     lines.extend(databases.moves(false));
-    let mut remarks = moves(report);
-    remarks.extend(outages_of(report, databases));
-    remarks.extend(status.notes.iter().map(|note| format!("note: {note}")));
-    lines.extend(shortened(remarks, brief));
-    lines.join("\n")
+    if report.moves.max_bandwidth > 0 {
+        lines.push(format!("bandwidth limit for moves: {}", Rate(report.moves.max_bandwidth)));
+    }
+    lines
+}
+
+/// Says which nodes the figures leave out.
+fn uncounted(health: &HealthReport) -> Option<String> {
+    let nodes = health.report.status.nodes.iter().filter(|node| health.uncounted.contains(&node.id));
+    let addresses: Vec<_> = nodes.map(|node| node.address.as_str()).collect();
+    let named = match addresses.len() {
+        0 => return None,
+        1..=UNCOUNTED_NAMED_MAX => addresses.join(", "),
+        count => human::plural(count as u64, "node"),
+    };
+    Some(format!("the figures and totals leave out {named}, which did not answer"))
+}
+
+/// The median sync of each disk that has synced lately, or of the slowest.
+fn sync_times(health: &HealthReport, is_brief: bool) -> Option<String> {
+    let nodes = health.report.status.nodes.iter();
+    let mut times: Vec<_> =
+        nodes.filter_map(|node| Some((*health.sync_us.get(&node.id)?, &node.address))).collect();
+    if is_brief {
+        times = Vec::from_iter(times.into_iter().max());
+    }
+    let parts: Vec<_> =
+        times.iter().map(|(us, address)| format!("{:.2} ms at {address}", *us as f64 / 1e3)).collect();
+    let which = if is_brief { "the slowest disk" } else { "each disk" };
+    (!parts.is_empty()).then(|| format!("median sync of {which}: {}", parts.join(", ")))
 }
 
 /// The nodes of a large cluster: their totals, and a table of the voters and of those that need attention.
 fn summary(health: &HealthReport, databases: &DatabaseReports) -> Vec<String> {
     let nodes = &health.report.status.nodes;
     let up = || nodes.iter().filter(|node| node.reachable);
+    let counted = || up().filter(|node| !health.uncounted.contains(&node.id));
     let totals = format!(
         "{} up, {} down; {} and {} in all",
         human::plural(up().count() as u64, "node"),
@@ -209,7 +234,7 @@ fn summary(health: &HealthReport, databases: &DatabaseReports) -> Vec<String> {
         "a node that is up leads {} slots, holds {}, and has a size of {}",
         span(up().map(|node| node.primaries.into()), human::count),
         span(up().map(|node| node.slots.into()), human::count),
-        span(up().map(|node| node.bytes), human::bytes),
+        span(counted().map(|node| node.bytes), human::bytes),
     );
     let mut troubled: Vec<_> =
         nodes.iter().filter(|node| !node.voter && needs_attention(health, node)).collect();
@@ -223,7 +248,7 @@ fn summary(health: &HealthReport, databases: &DatabaseReports) -> Vec<String> {
             "the voters, and {TROUBLED_ROWS_MAX} nodes that need attention ({left_out} more do; --all lists every node):"
         ),
     };
-    vec![totals, shares, caption, table(&health.report, rows, databases).to_string()]
+    vec![totals, shares, caption, table(health, rows, databases).to_string()]
 }
 
 fn needs_attention(health: &HealthReport, node: &NodeStatus) -> bool {
@@ -237,85 +262,25 @@ fn needs_attention(health: &HealthReport, node: &NodeStatus) -> bool {
         || health.report.replica_lag.iter().any(is_behind)
 }
 
-/// Both sizes of the data, summed over the nodes that hold compressed values.
+/// Both sizes of the data, summed over all nodes. A node without compressed values has only one size.
 fn compression(health: &HealthReport) -> Option<String> {
-    let nodes = health.report.status.nodes.iter().filter(|node| health.full_bytes.contains_key(&node.id));
-    let bytes: u64 = nodes.map(|node| node.bytes).sum();
-    let full_bytes: u64 = health.full_bytes.values().sum();
-    (full_bytes > 0).then(|| {
+    let nodes = &health.report.status.nodes;
+    let bytes: u64 = nodes.iter().map(|node| node.bytes).sum();
+    let full_bytes: u64 =
+        nodes.iter().map(|node| health.full_bytes.get(&node.id).unwrap_or(&node.bytes)).sum();
+    (!health.full_bytes.is_empty()).then(|| {
         format!(
-            "compression: all copies take {}, and would take {} without it",
+            "compression: all copies take {}, and would take {} without it, so it saves {}",
             human::bytes(bytes),
-            human::bytes(full_bytes)
+            human::bytes(full_bytes),
+            human::bytes(full_bytes.saturating_sub(bytes))
         )
     })
-}
-
-/// The lines on slots and members that are down, and on a missing config leader.
-pub fn outages(report: &StatusReport) -> Vec<String> {
-    outages_of(report, &DatabaseReports::default())
 }
 
 /// What the cluster's nodes lead and hold, as the operator sees it.
 fn unit(databases: &DatabaseReports) -> &'static str {
     if databases.are_all_unsharded() { "database" } else { "slot" }
-}
-
-/// As [`outages`], and names the unsharded databases that are down.
-fn outages_of(report: &StatusReport, databases: &DatabaseReports) -> Vec<String> {
-    let status = &report.status;
-    let unit = unit(databases);
-    let mut lines = databases.outages(&status.slots_down);
-    // Slots without a database are listed only if no other line explains the exit code.
-    let ranges =
-        if databases.are_all_unsharded() && !lines.is_empty() { &[][..] } else { &status.slots_down[..] };
-    for range in ranges.iter().take(DOWN_RANGES_SHOWN) {
-        lines.push(format!("DOWN slots {}-{}: {}", range.first, range.last, range.reason));
-    }
-    if let Some(more) = ranges.len().checked_sub(DOWN_RANGES_SHOWN).filter(|more| *more > 0) {
-        lines.push(format!("DOWN ... and {} (all with --json)", human::plural(more as u64, "further range")));
-    }
-    for node in status.nodes.iter().filter(|node| !node.reachable && !report.moves.leaving.contains(&node.id))
-    {
-        let effect = if node.slots == 0 {
-            format!("it holds no {unit}s")
-        } else {
-            format!("its {unit}s have one copy less")
-        };
-        lines.push(format!(
-            "DOWN {}: {effect}. Restart it; if it is running but never joined, add it again. If it \
-             is gone for good, use `add-node --replace` or `remove-node --force`",
-            node.address
-        ));
-    }
-    for node in status.nodes.iter().filter(|node| node.catching_up) {
-        lines.push(format!(
-            "CATCHING UP {}: it may lack writes. Do not stop other nodes until it has caught up",
-            node.address
-        ));
-    }
-    if status.config_leader.is_none() {
-        lines.push("NO LEADER: there is no failover, and restarted nodes cannot rejoin. Start more than half of the voters".into());
-    }
-    lines
-}
-
-/// The lines on the bandwidth limit, leaving nodes and a stopped plan.
-fn moves(report: &StatusReport) -> Vec<String> {
-    let Moves { max_bandwidth, leaving, stopped } = &report.moves;
-    let mut lines = Vec::new();
-    if *max_bandwidth > 0 {
-        lines.push(format!("bandwidth limit for moves: {}", Rate(*max_bandwidth)));
-    }
-    for node in report.status.nodes.iter().filter(|node| leaving.contains(&node.id)) {
-        let advice = if node.reachable { "keep it running until it is removed" } else { "it is down" };
-        let slots = human::plural(node.slots.into(), "slot");
-        lines.push(format!("LEAVING {}: {slots} left; {advice}", node.address));
-    }
-    if let Some(stopped) = stopped {
-        lines.push(format!("STOPPED: the last move did not finish: {}", stopped.reason));
-    }
-    lines
 }
 
 fn quorums(report: &StatusReport, unit: &str) -> String {
@@ -367,7 +332,7 @@ fn headline(cluster_id: &str, status: &Status, databases: &DatabaseReports) -> S
 }
 
 fn table<'a>(
-    report: &StatusReport,
+    health: &HealthReport,
     nodes: impl IntoIterator<Item = &'a NodeStatus>,
     databases: &DatabaseReports,
 ) -> Table {
@@ -383,18 +348,23 @@ fn table<'a>(
         } else {
             [node.primaries, node.slots].map(|slots| human::count(slots.into()))
         };
+        let [keys, bytes] = match health.uncounted.contains(&node.id) {
+            true => ["-".into(), "-".into()],
+            false => [human::count(node.keys), human::bytes(node.bytes)],
+        };
         table.add_row([
             state,
             node.address.clone(),
             node.id.chars().take(8).collect(),
             leads,
             holds,
-            human::count(node.keys),
-            human::bytes(node.bytes),
+            keys,
+            bytes,
             node.shards.to_string(),
             node.weight.to_string(),
             node.incarnation.to_string(),
-            report
+            health
+                .report
                 .replica_lag
                 .iter()
                 .find(|lag| lag.id == node.id)
@@ -408,14 +378,40 @@ fn table<'a>(
 mod tests {
     use super::*;
     use crate::manage::follow::tests::{node, report, status};
-    use carousel_protocol::admin::{DownRange, Progress, Stopped};
+    use carousel_protocol::admin::{DownRange, Moves, Progress, Stopped};
 
     fn text(status: &Status) -> String {
         text_of(report(status.clone()))
     }
 
     fn text_of(report: StatusReport) -> String {
-        show(&report.into(), &DatabaseReports::default(), &"h:9".parse().unwrap(), None)
+        whole_text(&report.into(), None)
+    }
+
+    fn whole_text(health: &HealthReport, brief: Option<&Brief<'_>>) -> String {
+        let mut lines = show(health, &DatabaseReports::default(), &"h:9".parse().unwrap(), brief);
+        lines.extend(show_judgement(&Judgement::of(health, &[], "h:9"), brief));
+        lines.join("\n")
+    }
+
+    fn verdict(status: &Status) -> Verdict {
+        super::verdict(&Judgement::of(&report(status.clone()).into(), &[], "h:9"))
+    }
+
+    #[test]
+    fn totals_cover_nodes_without_compressed_values_and_name_those_without_figures() {
+        let member = |id: &str, bytes| NodeStatus { id: id.into(), bytes, ..node(&format!("{id}:1"), 0, 0) };
+        let nodes = vec![member("a", 1024), member("b", 2048), member("c", 0)];
+        let mut health = HealthReport::from(report(status(nodes, None)));
+        health.full_bytes.insert("a".into(), 4096);
+        health.uncounted.push("c".into());
+        health.sync_us.insert("b".into(), 1500);
+        let text = whole_text(&health, None);
+        for part in
+            ["take 3.0 KiB, and would take 6.0 KiB", "saves 3.0 KiB", "leave out c:1,", "1.50 ms at b:1"]
+        {
+            assert!(text.contains(part), "{part}: {text}");
+        }
     }
 
     #[test]
@@ -429,7 +425,7 @@ mod tests {
         };
         let health = HealthReport::from(report(status((0..100).map(member).collect(), None)));
         let brief = Brief::of(health.report.status.nodes.iter().map(|node| node.address.as_str()));
-        let text = show(&health, &DatabaseReports::default(), &"h:9".parse().unwrap(), brief.as_ref());
+        let text = whole_text(&health, brief.as_ref());
         for part in [
             "67 nodes up, 33 down; 67,000 keys",
             "leads 163 to 164 slots, holds 491,",
@@ -441,7 +437,7 @@ mod tests {
         ] {
             assert!(text.contains(part), "{part}: {text}");
         }
-        assert!(text.lines().count() < 35 && !text.contains("h:20"), "{text}");
+        assert!(text.lines().count() < 40 && !text.contains("h:20"), "{text}");
     }
 
     #[test]
@@ -520,30 +516,18 @@ mod tests {
     }
 
     #[test]
-    fn slots_missing_from_the_count_are_bad_even_if_no_range_names_them() {
-        let mut status = status(vec![node("h:1", 0, 0)], None);
-        status.slots_served = 16_383;
-        assert_eq!(verdict(&status), Verdict::Bad);
-    }
-
-    #[test]
     fn a_node_without_cluster_is_no_fault_and_says_what_to_do() {
         let mut status = status(vec![node("h:1", 0, 0)], None);
         status.cluster_id = None;
         status.slots_served = 0;
         assert_eq!(verdict(&status), Verdict::Good);
         status.nodes.clear();
-        status.notes.push("This node is on its own: create a cluster with 'create'.".into());
-        assert_eq!(
-            text(&status),
-            "h:9 is not in a cluster. Use `cluster-admin create` to create one, or `add-node` to add it to one"
-        );
+        assert!(text(&status).starts_with("h:9 is not in a cluster. Use `cluster-admin create`"));
     }
 
     #[test]
     fn leaving_nodes_the_limit_and_a_stopped_plan_are_shown() {
         let mut report = report(status(vec![node("h:1", 0, 12)], None));
-        assert_eq!(moves(&report), [""; 0]);
         let stopped = Some(Stopped { plan: 3, reason: "h:1 is full".into() });
         report.moves =
             Moves { max_bandwidth: 50 << 20, leaving: vec![report.status.nodes[0].id.clone()], stopped };
@@ -571,6 +555,6 @@ mod tests {
             text.contains("rebalance running: 1,024 of 4,096 slots done, 1,000 keys and 1.0 MiB sent"),
             "{text}"
         );
-        assert!(text.ends_with("note: two nodes do not survive the loss of one"), "{text}");
+        assert!(text.contains("note: two nodes do not survive the loss of one"), "{text}");
     }
 }

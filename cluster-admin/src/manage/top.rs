@@ -27,7 +27,7 @@ Examples:
   cluster-admin --node 10.0.0.1:6379 top --once --count 20
   cluster-admin --node 10.0.0.1:6379 top --json | jq -r '.busiest_keys[0].key'
 
-Rates are averages of the last few seconds. Those of keys are estimated from a sample. Sizes are those of one copy.
+Rates are averages of the last few seconds. Those of keys are estimated from a sample. Sizes are those of one copy, without compression.
 Bytes of a name that are not printable are shown as \\xNN. Exits with 3 if a node does not answer.")]
 pub struct TopArgs {
     /// Entries of each list, up to 100 [default: 5 live, otherwise 10]
@@ -97,23 +97,35 @@ pub fn percent(share: f64) -> String {
     format!("{:.1} %", 100.0 * share.clamp(0.0, 1.0))
 }
 
+/// The name with `...` for its middle, if it has more characters than `most`.
+fn shortened(name: &str, most: usize) -> String {
+    let count = name.chars().count();
+    if count <= most {
+        return name.to_owned();
+    }
+    let start: String = name.chars().take(most / 2).collect();
+    let end: String = name.chars().skip(count - most / 2).collect();
+    format!("{start}...{end}")
+}
+
 fn describe(top: &Top, key_characters: usize) -> String {
     let busy = |per_s: f64| [rate(per_s), percent(per_s / top.requests_per_s)];
     let large = |bytes: u64| [human::bytes(bytes), percent(bytes as f64 / top.bytes as f64)];
     let key_row = |place: &KeyPlace, [amount, share]: [String; 2]| {
-        let name = match place.key.char_indices().nth(key_characters) {
-            Some((end, _)) => format!("{}...", &place.key[..end]),
-            None => place.key.clone(),
-        };
+        let name = shortened(&place.key, key_characters);
         vec![name, amount, share, place.database.to_string(), place.slot.to_string(), place.node.clone()]
     };
     let slot_row = |slot: &carousel_protocol::balance::SlotFigures, [amount, share]: [String; 2]| {
         vec![slot.slot.to_string(), amount, share, human::count(slot.keys), slot.node.clone()]
     };
     let mut parts = vec![
-        format!("{} requests/s, {} of keys", rate(top.requests_per_s), human::bytes(top.bytes)),
+        format!(
+            "{} requests/s, {} of keys at their full size",
+            rate(top.requests_per_s),
+            human::bytes(top.bytes)
+        ),
         table(
-            &["busiest keys", "requests/s", "share", "db", "slot", "node"],
+            &["busiest keys", "sampled requests/s", "share", "db", "slot", "node"],
             top.busiest_keys.iter().map(|key| key_row(&key.place, busy(key.requests_per_s))),
         ),
         table(
@@ -121,13 +133,13 @@ fn describe(top: &Top, key_characters: usize) -> String {
             top.busiest_slots.iter().map(|slot| slot_row(slot, busy(slot.requests_per_s))),
         ),
         table(
-            &["largest keys", "memory", "share", "db", "slot", "node", "type"],
+            &["largest keys", "size", "share", "db", "slot", "node", "type"],
             top.largest_keys
                 .iter()
                 .map(|key| [key_row(&key.place, large(key.bytes)), vec![key.value_type.clone()]].concat()),
         ),
         table(
-            &["largest slots", "memory", "share", "keys", "node"],
+            &["largest slots", "size", "share", "keys", "node"],
             top.largest_slots.iter().map(|slot| slot_row(slot, large(slot.bytes))),
         ),
     ];

@@ -12,7 +12,7 @@ fullnameOverride: ""
 # Whether an installation creates the cluster. Under Argo CD every sync is an installation, so turn this off after the first.
 createCluster: true
 
-# Whether the cluster is created standalone: it then behaves as one Redis on port 6379. See docs/start/standalone.md.
+# Whether the cluster is created standalone: it then behaves as one Redis on port 6379. See docs/start/choosing.md.
 # This value never switches an existing cluster. `cluster-admin mode` does.
 standalone: false
 

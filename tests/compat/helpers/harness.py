@@ -227,7 +227,13 @@ def run_tool(argv, seconds=300, stdin=None):
     """Runs a client program; returns its output, and fails where it does."""
     argv = [str(a) for a in argv]
     done = subprocess.run(
-        argv, input=stdin, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, timeout=seconds, text=True, errors="replace"
+        argv,
+        input=stdin,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        timeout=seconds,
+        text=True,
+        errors="replace",
     )
     assert done.returncode == 0, f"{' '.join(argv)} ended with {done.returncode}:\n{done.stdout}"
     return done.stdout
@@ -285,7 +291,7 @@ class Cluster:
         return admin(node or self.nodes[0], *self.admin_flags, *arguments)
 
     def status(self, node=None):
-        return json.loads(self.admin("status", "--json", node=node))
+        return sound_status(node or self.nodes[0], self.admin_flags)
 
     def node_of(self, key):
         """The primary of a key, from the first node's answer to a read of it."""
@@ -302,6 +308,17 @@ class Cluster:
                 node.kill()
 
 
+def sound_status(node, admin_flags=()):
+    """The report of `status`. It fails on any fault or outage but full memory, which many tests intend."""
+    done = try_admin(node, *admin_flags, "status", "--json")
+    if done.returncode != 0:
+        assert done.stdout, done.stderr
+        findings = json.loads(done.stdout)["health"]["findings"]
+        faults = {finding["code"] for finding in findings if finding["severity"] in ("fault", "outage")}
+        assert faults == {"memory-full"}, done.stdout
+    return json.loads(done.stdout)
+
+
 def settled(nodes, admin_flags=(), balanced=False, seconds=60):
     """Waits until all members are healthy, have the same map and see no plan.
 
@@ -313,7 +330,7 @@ def settled(nodes, admin_flags=(), balanced=False, seconds=60):
         # A node that needs flags takes no plain connection.
         assert admin_flags or is_whole(node), f"{node.name} does not serve every slot"
         # This fails while a node is unreachable, a slot is down or a copy is behind.
-        report = json.loads(admin(node, *admin_flags, "status", "--json"))
+        report = sound_status(node, admin_flags)
         assert len(report["nodes"]) == len(nodes) and not report["rebalance"], report
         assert not report["problems"], report
         # Copies also count as lacking until a new member is given its share.

@@ -78,9 +78,20 @@ def test_status_says_when_writes_get_oom(policy):
         first = healing.form(nodes)[0]
         is_refused = bool(fill(first, "k", 4_500, 4_000))
         assert is_refused == (policy != "allkeys-lru")
-        eventually("it agrees", lambda: ("get OOM" in harness.admin(first, "status")) == is_refused)
+        eventually("it agrees", lambda: ("get OOM" in harness.try_admin(first, "status").stdout) == is_refused)
+        assert not is_refused or harness.try_admin(first, "status").returncode == healing.FOUND_A_PROBLEM
         assert not send(first, [["FLUSHALL"]], 0)
         eventually("the note is gone", lambda: "get OOM" not in harness.admin(first, "status"))
+
+
+@pytest.mark.plain
+def test_status_and_doctor_say_that_a_lone_node_is_full():
+    with limited(1, 16, "noeviction") as (node,):
+        assert fill(node.start(), "k", 4_500, 4_000)
+        for command in ("status", "doctor"):
+            done = harness.try_admin(node, command)
+            assert done.returncode == healing.FOUND_A_PROBLEM, done.stdout
+            assert "get OOM" in done.stdout and "docs/operate/memory.md" in done.stdout
 
 
 def test_large_writes_wait_for_the_eviction_of_small_keys():

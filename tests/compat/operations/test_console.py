@@ -1,15 +1,15 @@
-"""The web console in headless Chromium. With CONSOLE_SCREENSHOTS set to a directory, the tests leave pictures there."""
+"""The web console in headless Chromium. test_console_health.py has what it says of trouble."""
 
 import itertools
-import os
 import re
 import signal
-from pathlib import Path
 
 import pytest
 
+import console
 import harness
 import monitoring
+from console import cell, is_visible, look
 from deployment import databases, primary_of
 from harness import eventually
 from ports import Client
@@ -18,34 +18,12 @@ from test_mode_change_pieces import half_sharded, standalone
 pytestmark = pytest.mark.long
 
 MARKUP = "<script>window.ran=1</script><img/src=x/onerror=window.ran=1>"
-SCREENS = {"phone": (360, 740), "desktop": (1280, 900)}
 
 
 @pytest.fixture
 def browser():
-    monitoring.install("chromium", "chromedriver")
-    with harness.Workspace() as path, monitoring.Browser(path) as browser:
-        browser.emulate(*SCREENS["desktop"], "light")
+    with console.browser() as browser:
         yield browser
-
-
-def look(browser, moment):
-    """The page must fit each screen, and must have had no errors."""
-    for screen, (width, height) in SCREENS.items():
-        for scheme in ("dark", "light"):
-            browser.emulate(width, height, scheme)
-            if directory := os.environ.get("CONSOLE_SCREENSHOTS"):
-                browser.screenshot(Path(directory) / f"{moment}-{screen}-{scheme}.png")
-            assert browser.evaluate("document.documentElement.scrollWidth") <= width
-    assert browser.problems() == []
-
-
-def is_visible(browser, selector):
-    return browser.evaluate("document.querySelector(arguments[0]).checkVisibility()", selector)
-
-
-def cell(row, column):
-    return f'#databases tr:nth-child({row}) [data-label="{column}"]'
 
 
 def test_the_console_follows_a_rebalance_and_a_failover(browser):
@@ -119,13 +97,15 @@ def test_a_standalone_cluster_shows_databases_instead_of_slots(browser):
         observer, other = (node for node in cluster.nodes if node is not primary)
         browser.open(f"http://{observer.admin_address}/")
         browser.await_text("#mode", "Standalone cluster")
-        browser.await_text("#databases-empty", "All databases are empty")
+        browser.await_text(cell(1, "Primary"), primary.address)
+        browser.await_text("#databases-empty", f"{primary_of(cluster, 1).address} is the primary of databases 1, ")
+        look(browser, "standalone-fresh")
         monitoring.start_load(cluster, keys=20_000)
         with Client(observer.port, 1) as client:
             client.call("RPUSH", "jobs", *range(1000))
         browser.await_text(cell(1, "Keys"), "20,000")
         browser.await_text(cell(1, "Primary"), primary.address)
-        browser.await_text(cell(1, "Size"), "iB")
+        browser.await_text(cell(1, "Memory"), "iB")
         browser.await_text("#databases-empty", "databases 2\N{EN DASH}15")
         eventually("a rate", lambda: browser.texts(cell(1, "Requests/s"))[0][0] in "123456789")
         browser.await_text("#largest-keys small", "database 1")
@@ -153,7 +133,7 @@ def test_a_standalone_cluster_shows_databases_instead_of_slots(browser):
         primary.kill()
         other.kill()
         browser.await_text("#verdict", "16 databases down")
-        browser.await_text("#notices .error b", "database")
+        browser.await_text("#notices .error .finding", "DOWN database")
         browser.await_text(cell(1, "State"), "Down")
         look(browser, "standalone-outage")
 
@@ -192,6 +172,8 @@ def test_a_full_cache_is_healthy_and_shows_its_evictions_hits_and_errors(browser
             assert all(int(text.split()[0]) > 80 for text in browser.texts(share))
         browser.await_text("#verdict", "Healthy")
         assert browser.texts("#notices li") == []
+        browser.await_text("#memory .legend", "MiB")
+        browser.await_text('#nodes [data-label="Data limit"]', "MiB")
         look(browser, "full-cache")
 
 
@@ -240,6 +222,7 @@ def test_names_stay_text_and_passwords_stay_hidden(browser):
     with harness.Workspace() as path:
         node = harness.carousel(path, admin=True).start()
         with harness.Raw(node.port) as raw:
+            raw.call("SET", b"odd\xff\x1b\n", "x" * 2000)
             raw.call("CONFIG", "SET", "slowlog-log-slower-than", 0)
             raw.call("CONFIG", "SET", "requirepass", "sesame")
             raw.call("AUTH", "sesame")
@@ -251,6 +234,7 @@ def test_names_stay_text_and_passwords_stay_hidden(browser):
         browser.open(f"http://default:sesame@{node.admin_address}/")
         browser.await_text("#slow code", f'SET {MARKUP} "\\xffxxxxxxx..."')
         browser.await_text("#largest-keys code", MARKUP)
+        browser.await_text("#largest-keys code", r"odd\xff\x1b\x0a")
         browser.await_text("#locks code", "{a}" + MARKUP)
         browser.await_text("#locks td", MARKUP + " exclusive")
         browser.await_text("#locks td", r"worker\x1b-2")

@@ -149,7 +149,7 @@ def test_prometheus_scrapes_a_cluster_and_notices_a_lost_node():
         eventually("all nodes are scraped", lambda: prometheus.query("sum(up) == 3"))
         eventually("all keys are counted once", lambda: prometheus.query("sum(redis_db_keys) == 1000"))
         eventually("all slots have one primary", lambda: prometheus.query("sum(carousel_slots_primary) == 16384"))
-        assert ODD_ERROR in [labels["err"] for labels, _ in prometheus.query("redis_errors_total")]
+        assert "OTHER" in [labels["err"] for labels, _ in prometheus.query("redis_errors_total")]
         queries = dashboard_queries()
         assert len(queries) > 25
         for query in queries:

@@ -169,5 +169,5 @@ def test_the_console_shows_a_broken_link(members, tmp_path):
                 browser.await_text(notices, problem["text"])
         browser.await_text("#verdict", "Healthy")
         ends[0].kill()
-        browser.await_text(notices, "A copy is missing or behind for 16,384 slots")
+        browser.await_text(notices, "slots that lack a copy: 16,384")
         assert browser.problems() == []

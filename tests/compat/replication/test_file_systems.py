@@ -1,66 +1,25 @@
 """Nodes on real file systems that fill up or are mounted again. These tests need root and loop devices."""
 
-import errno
-import os
-import subprocess
 from contextlib import ExitStack
-from pathlib import Path
 
 import pytest
 
-import harness
 import healing
 import monitoring
 from harness import eventually
 from healing import assert_healed, dataset, form, prepare, write
 from ports import Client, ask
+from volumes import MIB, Volume, skip_without_loop_devices
 
 pytestmark = [pytest.mark.long, pytest.mark.usefixtures("remove_nodes")]
 
 KINDS = ["ext4", "xfs", "btrfs"]
-MIB = 1 << 20
 VALUE = "v" * (MIB // 16)
-
-
-class Volume:
-    """A node's directory as a file system of its own, in a private mount namespace."""
-
-    def __init__(self, stack, node, kind, mib):
-        self.directory, self.image = node.directory, node.directory.with_suffix(".image")
-        argv = ["unshare", "--mount", "sh", "-c", "echo && exec cat"]
-        holder = stack.enter_context(subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE))
-        assert holder.stdout.readline()
-        self.enter = ["nsenter", f"--target={holder.pid}", "--mount"]
-        self.filler = Path(f"/proc/{holder.pid}/root{node.directory}/filler")
-        node.argv[:0] = self.enter
-        self.run("truncate", "-s", f"{mib}M", self.image)
-        stack.callback(self.image.unlink)
-        self.run(f"/sbin/mkfs.{kind}", "-q", self.image)
-        self.mount()
-
-    def run(self, *argv):
-        harness.run_tool([*self.enter, *argv])
-
-    def mount(self):
-        self.run("mount", "-o", "loop", self.image, self.directory)
-
-    def set_quota(self, mib):
-        for command in ("quota enable", "quota rescan -w", f"qgroup limit {mib}M"):
-            self.run("btrfs", *command.split(), self.directory)
-
-    def fill(self):
-        """As another program would."""
-        with open(self.filler, "ab", buffering=0) as file:
-            for size in (MIB, 4096):
-                with pytest.raises(OSError, match=os.strerror(errno.ENOSPC)):
-                    file.writelines(bytes(size) for _ in range(10_000))
-                os.fsync(file.fileno())
 
 
 @pytest.fixture
 def volume():
-    if os.geteuid() or not Path("/dev/loop-control").exists():
-        pytest.skip("this test needs root and loop devices")
+    skip_without_loop_devices()
     monitoring.install("mkfs.btrfs", "mkfs.xfs")
     with ExitStack() as stack:
         yield lambda node, kind, mib=320: Volume(stack, node, kind, mib)

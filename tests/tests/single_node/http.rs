@@ -128,7 +128,7 @@ async fn metrics_count_all_shards_and_survive_a_reset_of_info() {
     http.await_metric("redis_commands_latencies_usec_bucket{cmd=\"set\",le=\"+Inf\"}", 20.0).await;
     http.await_metric("redis_db_keys{db=\"db0\"}", 20.0).await;
     client.call_args(&[b"EVAL", br#"return redis.error_reply('<script>"\\} x')"#, b"0"]).await;
-    assert_eq!(http.metric(r#"redis_errors_total{err="<script>\"\\}"}"#).await, Some(1.0));
+    assert_eq!(http.metric(r#"redis_errors_total{err="OTHER"}"#).await, Some(1.0));
 }
 
 #[tokio::test]

@@ -1,4 +1,4 @@
-//! The one format of bases and segments: frames with checksums. `docs/operate/archive.md` describes it.
+//! The one format of bases and segments: frames with checksums. `docs/reference/backups.md` describes it.
 
 use std::fs::File;
 use std::io::{self, BufReader, Read};

@@ -1,4 +1,4 @@
-//! `archive`: records a cluster's changes, so that `restore --to` finds every second. See `docs/operate/archive.md`.
+//! `archive`: records a cluster's changes, so that `restore --to` finds every second. See `docs/operate/backup.md`.
 //!
 //! In a directory it appends to files, which is version 1. In a bucket, or with encryption, it writes [`pieces`].
 

@@ -1,4 +1,4 @@
-//! `manifest.json`, which is written last and so marks a backup as complete. `docs/operate/backup.md` describes the format.
+//! `manifest.json`, which is written last and so marks a backup as complete. `docs/reference/backups.md` describes the format.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! A *repository*: a folder with backups under dated names, and perhaps an archive. `docs/operate/buckets.md` describes it.
+//! A *repository*: a folder with backups under dated names, and perhaps an archive. `docs/operate/backup.md` describes it.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! `bridge`: keeps Redis or Valkey up to date with a cluster. See `docs/operate/bridge.md`, and decision 72.
+//! `bridge`: keeps Redis or Valkey up to date with a cluster. See `docs/reference/migration.md`, and decision 72.
 //!
 //! | job | module |
 //! |---|---|

@@ -25,6 +25,7 @@ use tokio::time::Instant;
 use crate::connect::ask::Target;
 use crate::manage::membership;
 use crate::manage::membership::CreateArgs;
+use crate::manage::membership::{SHARDED_MODE, STANDALONE_MODE};
 use crate::{Verdict, human, note, say};
 use node::{Death, Launch, Node, Stop};
 use registry::{Answer, Record, Registry, Request};
@@ -332,6 +333,7 @@ impl Playground {
                 ));
             }
         }
+        say(if is_standalone { STANDALONE_MODE } else { SHARDED_MODE });
         match self.nodes.iter().find_map(|node| node.optional.console) {
             Some(console) => say(format!("\nweb console: http://127.0.0.1:{console}/")),
             None => note("no web console: its ports are in use; choose others with --port"),

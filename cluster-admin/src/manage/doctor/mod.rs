@@ -18,14 +18,14 @@ mod zones;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use carousel_client::Address;
 use carousel_protocol::admin::{DatabaseStatus, HealthReport, ReplicaMap};
-use carousel_protocol::note::NoteCode;
+use carousel_protocol::health::{Judgement, Severity};
 use carousel_protocol::prefixes::Rule;
 
 use crate::connect::ask::Target;
 use crate::manage::config::SERVER_SCOPE;
 use crate::manage::database::prefixes::AllAdvice;
+use crate::manage::database_report::WithDatabases;
 use crate::manage::status;
 use crate::{Format, Verdict};
 use observe::{Node, TIMEOUT};
@@ -57,7 +57,8 @@ pub struct DoctorArgs {
 
 /// `cluster-admin doctor`.
 pub async fn run(target: &Target, args: &DoctorArgs) -> Result<Verdict> {
-    let health = settled_health(target).await?;
+    let all = settled_health(target).await?;
+    let health = &all.reply;
     let status = &health.report.status;
     ensure!(
         !status.waits,
@@ -66,8 +67,8 @@ pub async fn run(target: &Target, args: &DoctorArgs) -> Result<Verdict> {
     );
     let mut report = Report::default();
     let nodes = observe::all(target, status, &mut report).await;
-    check_health(&health, &target.node, &mut report);
-    report.notes.extend(super::stored_moments::lines(&health));
+    check_health(health, &status::judge(&all, &target.node), &mut report);
+    report.notes.extend(super::stored_moments::lines(health));
     check_nodes(&nodes, &mut report);
     compression::check(target, &nodes, &mut report).await;
     if health.is_standalone
@@ -98,61 +99,37 @@ pub async fn run(target: &Target, args: &DoctorArgs) -> Result<Verdict> {
     Ok(if report.ok { Verdict::Good } else { Verdict::Bad })
 }
 
-async fn settled_health(target: &Target) -> Result<HealthReport> {
+async fn settled_health(target: &Target) -> Result<WithDatabases<HealthReport>> {
     let began = Instant::now();
     loop {
         let health = target.carousel(&["STATUS"], TIMEOUT).await?;
-        if faults(&health, &target.node).is_empty() || began.elapsed() >= SETTLE_PATIENCE {
+        let is_settled = status::judge(&health, &target.node).severity < Severity::Fault;
+        if is_settled || began.elapsed() >= SETTLE_PATIENCE {
             return Ok(health);
         }
         tokio::time::sleep(SETTLE_PAUSE).await;
     }
 }
 
-fn faults(health: &HealthReport, asked: &Address) -> Vec<String> {
-    let is_member = health.report.status.cluster_id.is_some();
-    let outages = if is_member { status::outages(&health.report) } else { Vec::new() };
-    outages.into_iter().chain(status::node_faults(health, asked)).collect()
-}
-
 /// Repeats what `status` finds.
-fn check_health(health: &HealthReport, asked: &Address, report: &mut Report) {
-    for line in faults(health, asked) {
-        report.problem(
-            Kind::Health,
-            [],
-            line,
-            "See 'cluster-admin status', and the page Alarms of the manual.",
-        );
-    }
-    check_notes(&health.report.status.notes, &health.note_codes, report);
-}
-
-/// Some notes of `status` are problems.
-fn check_notes(notes: &[String], codes: &[NoteCode], report: &mut Report) {
-    if codes.len() < notes.len() {
+fn check_health(health: &HealthReport, judgement: &Judgement, report: &mut Report) {
+    if health.note_codes.len() < health.report.status.notes.len() {
         let message =
             "The notes of 'status' were not checked: the node that answers is too old to give their codes.";
         report.problem(Kind::Health, [], message, "Ask a node that has the version of this program.");
     }
-    for (index, note) in notes.iter().enumerate() {
-        match codes.get(index) {
-            Some(NoteCode::OpenPeerPort | NoteCode::SecretNotEnforced) => {
-                let cure =
-                    "Give all nodes a file with the same random secret, and restart them one at a time.";
-                report.problem(Kind::Password, [], note, cure);
-            }
-            Some(NoteCode::MissingCopies) => {
-                let cure =
-                    "Start or remove the nodes that are down, and run 'cluster-admin rebalance --wait'.";
-                report.problem(Kind::Health, [], note, cure);
-            }
-            Some(NoteCode::SlowDisk) => {
-                let cure = "Move other programs off that disk, raise its limits, or replace it.";
-                report.problem(Kind::Disk, [], note, cure);
-            }
-            _ => report.notes.push(note.clone()),
+    for finding in &judgement.findings {
+        if finding.severity < Severity::Warning {
+            report.notes.push(format!("{} {}", finding.text, status::advice(finding)));
+            continue;
         }
+        let kind = match &*finding.code {
+            "open-peer-port" | "secret-not-enforced" => Kind::Password,
+            "slow-disk" => Kind::Disk,
+            "memory-full" => Kind::Memory,
+            _ => Kind::Health,
+        };
+        report.problem(kind, [], &finding.text, status::advice(finding));
     }
 }
 

@@ -141,18 +141,25 @@ fn zones_are_judged_by_where_the_copies_are() {
 
 #[test]
 fn a_note_of_status_is_judged_by_its_code_whatever_its_words() {
-    let notes = ["first", "second", "third without a secret"].map(String::from);
-    let mut report = Report::default();
-    check_notes(&notes, &[NoteCode::OpenPeerPort, NoteCode::MissingCopies, NoteCode::Other], &mut report);
-    let problems: Vec<_> = report.problems.iter().map(|problem| (problem.kind, &*problem.message)).collect();
-    assert_eq!(problems, [(Kind::Password, "first"), (Kind::Health, "second")]);
-    assert_eq!(report.notes, notes[2..]);
+    use crate::manage::follow::tests::{node, report, status};
+    use carousel_protocol::note::NoteCode;
 
-    let mut report = Report::default();
-    check_notes(&notes[..1], &[NoteCode::SlowDisk], &mut report);
-    assert_eq!(report.problems[0].kind, Kind::Disk);
+    let check = |health: &HealthReport| {
+        let mut found = Report::default();
+        check_health(health, &Judgement::of(health, &[], "h:1"), &mut found);
+        found
+    };
+    let mut health = HealthReport::from(report(status(vec![node("h:1", 0, 0)], None)));
+    health.add_note(NoteCode::OpenPeerPort.saying("first"));
+    health.add_note(NoteCode::MissingCopies.saying("second"));
+    health.add_note(NoteCode::SlowDisk.saying("third"));
+    health.add_note(NoteCode::Other.saying("fourth without a secret"));
+    let found = check(&health);
+    let problems: Vec<_> = found.problems.iter().map(|problem| (problem.kind, &*problem.message)).collect();
+    assert_eq!(problems, [(Kind::Password, "first"), (Kind::Health, "second"), (Kind::Disk, "third")]);
+    assert!(found.problems[0].cure.ends_with("docs/operate/security.md"));
+    assert!(found.notes[0].starts_with("fourth"));
 
-    let mut report = Report::default();
-    check_notes(&notes, &[], &mut report);
-    assert!(!report.ok, "notes without codes may hide a problem");
+    health.note_codes.clear();
+    assert!(!check(&health).ok, "notes without codes may hide a problem");
 }

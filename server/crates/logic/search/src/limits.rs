@@ -1,4 +1,4 @@
-//! The limits of indexes and queries. `docs/develop/search.md` lists them.
+//! The limits of indexes and queries. `docs/reference/search.md` lists them.
 
 /// Attributes of an index, and columns of a result.
 pub(crate) const ATTRIBUTES_MAX: usize = 1024;

@@ -507,8 +507,7 @@ fn stats(text: &mut Text, facts: &Facts<'_>) {
     let cut_for_output = totals.clients_cut_for_output + pubsub.overflows.load(Ordering::Relaxed);
     text.line("client_output_buffer_limit_disconnections", cut_for_output);
     text.constants(&[("reply_buffer_shrinks", "0"), ("reply_buffer_expands", "0")]);
-    // Wrong passwords.
-    text.line("acl_access_denied_auth", totals.error_prefixes.get("WRONGPASS").copied().unwrap_or(0));
+    text.line("acl_access_denied_auth", facts.node.acl.log.count(Reason::Auth));
     text.line("acl_access_denied_cmd", facts.node.acl.log.count(Reason::Command));
     text.line("acl_access_denied_key", facts.node.acl.log.count(Reason::Key));
     text.line("acl_access_denied_channel", facts.node.acl.log.count(Reason::Channel));

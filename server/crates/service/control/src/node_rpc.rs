@@ -27,6 +27,7 @@ use crate::report::activity::full_bytes;
 use crate::report::activity::{Activity, activity_here};
 use crate::report::durability::DiskReport;
 use crate::report::prefixes::sharing;
+use crate::report::presence::Presence;
 use crate::report::usage::{Answer, Question, Usage};
 use crate::tasks::join_all;
 
@@ -119,6 +120,8 @@ pub enum NodeRequest {
     IsScanned(u64),
     /// These moments are in a backup and an archive. Do you know of later ones?
     StoredMoments(StoredMoments),
+    /// Where is your console, have you just started, and are you a standby?
+    Presence,
 }
 
 /// The answer.
@@ -190,6 +193,8 @@ pub enum NodeReply {
     IsScanned(bool),
     /// To [`NodeRequest::StoredMoments`].
     StoredMoments(StoredMoments),
+    /// To [`NodeRequest::Presence`].
+    Presence(Presence),
 }
 
 /// The sum of [`carousel_shard::view::Stats::slots_safe_without`] over a node's shards.
@@ -259,6 +264,7 @@ pub(super) fn node_handler(
                     NodeReply::Noted
                 }
                 Ok(NodeRequest::StoredMoments(theirs)) => NodeReply::StoredMoments(theirs.merge_into(view)),
+                Ok(NodeRequest::Presence) => NodeReply::Presence(Presence::of(view, shards).await),
                 Ok(NodeRequest::Disk) => NodeReply::Disk(DiskReport::of(view)),
                 Ok(NodeRequest::LostMessages(notice)) => {
                     crate::clients::lost_messages::take_notice(view, notice);

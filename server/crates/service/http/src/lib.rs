@@ -10,6 +10,7 @@ mod assets;
 mod connections;
 mod documents;
 mod locks;
+mod manual;
 mod metrics;
 mod overview;
 mod probes;
@@ -100,7 +101,10 @@ fn router(view: &Arc<NodeView>, control: WeakUnboundedSender<ToControl>) -> Rout
         move || locks::document(control.clone())
     });
     let history = documents::answer_router("/api/history", control.clone(), ControlRequest::History);
-    let console = assets::router().merge(history).merge(overview::router(view.clone(), control));
+    let console = assets::router()
+        .merge(manual::router())
+        .merge(history)
+        .merge(overview::router(view.clone(), control));
     probes::router(view.clone())
         .merge(metrics.route_layer(guard(access::FOR_METRICS)))
         .merge(console.route_layer(guard(access::FOR_CONSOLE)))

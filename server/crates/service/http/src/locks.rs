@@ -34,5 +34,5 @@ pub(super) async fn document(control: WeakUnboundedSender<ToControl>) -> Value {
     let waiters: u64 = locks.iter().map(|lock| lock.waiter_count).sum();
     locks.sort_by_cached_key(|lock| (Reverse(lock.waiter_count), lock.database, lock.key.clone()));
     locks.truncate(LOCKS_SHOWN);
-    json!({ "locks": locks, "count": count, "waiters": waiters, "is_complete": next.is_none() && missing.is_empty() })
+    json!({ "locks": locks, "count": count, "waiters": waiters, "is_complete": next.is_none() && missing.is_empty(), "missing": missing })
 }

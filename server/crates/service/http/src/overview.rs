@@ -8,7 +8,10 @@ use carousel_admin::control_request::{ControlRequest, ToControl};
 use carousel_cluster::config::{ClusterState, MemberStatus};
 use carousel_node::{CAROUSEL_VERSION, NodeView, Unfit};
 use carousel_protocol::NodeId;
-use serde::Serialize;
+use carousel_protocol::admin::HealthReport;
+use carousel_protocol::databases::DatabaseReport;
+use carousel_protocol::health::Judgement;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::sync::mpsc::WeakUnboundedSender;
 
@@ -53,6 +56,7 @@ async fn build(view: &NodeView, control: &WeakUnboundedSender<ToControl>) -> Val
         "address": address,
         "built_unix_ms": carousel_node::clock::now().unix_ms,
         "not_ready": view.unready().map(Unfit::summary),
+        "judgement": status.as_ref().and_then(|status| judge(status, &address)),
         "status": status,
         "activity": activity,
         "members": state.members.iter().map(member).collect::<Vec<_>>(),
@@ -60,6 +64,12 @@ async fn build(view: &NodeView, control: &WeakUnboundedSender<ToControl>) -> Val
         "indexes": indexes(view),
         "events": view.cluster_stats.events(),
     })
+}
+
+fn judge(status: &Value, address: &str) -> Option<Judgement> {
+    let health = HealthReport::deserialize(status).ok()?;
+    let databases = Option::<Vec<DatabaseReport>>::deserialize(&status["databases"]).ok()?;
+    Some(Judgement::of(&health, &databases.unwrap_or_default(), address))
 }
 
 /// The search indexes, with this node's figures.

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::time::Duration;
 
 use carousel_cluster::controller::Fault;
 use carousel_cluster::successor::Gap;
@@ -27,6 +28,8 @@ pub struct Health {
     pub has_lost_files: AtomicBool,
     /// See [`carousel_cluster::controller::Acks::is_slow`].
     pub is_slow: AtomicBool,
+    /// When this process has registered, if it has started as a member. The clock is monotonic.
+    pub rejoined_at: OnceLock<Duration>,
     stalled_replicas: Mutex<BTreeMap<ShardId, BTreeSet<NodeId>>>,
 }
 

@@ -14,10 +14,10 @@ fn markdown() -> String {
          The column *live* marks the settings that [can change](../operate/settings.md) while the node runs. A change of those marked `cluster` or\n\
          `uniform` reaches all nodes and outlives restarts. Those marked `node` stay with their node.\n\
          Most [other settings of Redis](#settings-of-redis-that-carousel-does-not-have) are accepted with a warning.\n\
-         The file may also have [`user` lines](../operate/security.md) and [`rename-command` lines](../operate/security.md#renaming-and-disabling-commands).\n\
+         The file may also have [`user` lines](../operate/security.md) and [`rename-command` lines](security.md#renaming-and-disabling-commands).\n\
          Valkey's `primaryauth`, `primaryuser`, `commandlog-execution-slower-than` and `commandlog-slow-execution-max-len` are\n\
          aliases of `masterauth`, `masteruser`, `slowlog-log-slower-than` and `slowlog-max-len`.\n\
-         See [text files](../operate/node.md#text-files) for encodings and line ends.\n\n\
+         See [text files](node.md#text-files) for encodings and line ends.\n\n\
          | setting | default | unit | values | live | meaning |\n|---|---|---|---|---|---|\n",
     );
     for spec in TABLE {

@@ -1,4 +1,4 @@
-//! Effects as the changes that applications read: see `docs/develop/changes.md`.
+//! Effects as the changes that applications read: see `docs/reference/data-types.md`.
 //!
 //! `docs/internals/feed.md` has the encoding.
 

@@ -7,7 +7,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use carousel_protocol::balance::KEY_BYTES_SHOWN;
+use carousel_protocol::balance::push_bounded_name;
 use carousel_protocol::{Database, SlotId};
 
 use super::dice::Dice;
@@ -45,7 +45,7 @@ pub struct Samples {
 }
 
 impl Samples {
-    /// The sampled keys, each with the number of requests that it stands for. Long names are cut behind the part that is shown.
+    /// The sampled keys, each with the number of requests that it stands for. The names are [bounded](push_bounded_name).
     pub fn keys(&self) -> impl Iterator<Item = (SlotId, Database, &[u8], u32)> {
         self.keys
             .iter()
@@ -82,7 +82,7 @@ impl Sampler {
     pub(crate) fn push(&mut self, slot: SlotId, database: Database, key: &[u8], weight: u32) {
         let Samples { keys, names, .. } = &mut self.samples;
         let start = names.len();
-        names.extend_from_slice(&key[..key.len().min(KEY_BYTES_SHOWN + 1)]);
+        push_bounded_name(names, key);
         keys.push((slot, database, start..names.len(), weight));
         if keys.len().is_multiple_of(SAMPLES_PER_S) {
             self.interval = (2 * self.interval).min(1 << 30);

@@ -1,4 +1,4 @@
-//! `JSON.*`: documents, and the paths into them. See `docs/develop/json.md`.
+//! `JSON.*`: documents, and the paths into them. See `docs/reference/data-types.md`.
 
 mod modify;
 mod node;

@@ -1,4 +1,4 @@
-//! The relevance of a document to the words of a query. `docs/develop/search.md` has the formulas.
+//! The relevance of a document to the words of a query. `docs/reference/search.md` has the formulas.
 
 use std::collections::BTreeMap;
 

@@ -56,7 +56,10 @@ pub(crate) async fn usage_here(view: &NodeView, shards: &[ShardSender], version:
 pub(crate) fn change_note(state: &ClusterState) -> Option<Note> {
     let modes = &state.databases;
     if modes.is_standalone && modes.is_default() {
-        return Some(NoteCode::StandaloneButSharded.saying("The cluster is standalone, but all its databases are sharded. If 'create' was interrupted, run 'mode standalone'."));
+        return Some(
+            NoteCode::StandaloneButSharded
+                .saying("The cluster is standalone, but all its databases are sharded."),
+        );
     }
     let change = modes.change.as_ref()?;
     let status = change.status();

@@ -95,6 +95,9 @@ impl Control {
         spawn(self.clone().watch_directory(is_directory_gone.clone()));
         loop {
             let time = clock::now();
+            if self.view.map().registered && self.view.cluster_stats.started_as_member() == Some(true) {
+                health.rejoined_at.get_or_init(|| time);
+            }
             if self.is_slow() {
                 slow_until = time + SLOW_FOR;
             }
@@ -115,7 +118,7 @@ impl Control {
             let is_logged =
                 |problem: &&Problem| !matches!(problem, Problem::Fault(Fault::DiskFull) | Problem::Repairing);
             for problem in now.iter().filter(is_logged).filter(|problem| !before.contains(problem)) {
-                tracing::warn!("{}", describe(*problem, &self.view.map().state));
+                tracing::warn!("{}. {}", problem.summary(), remedy(*problem, &self.view.map().state));
             }
             for problem in before.iter().filter(is_logged).filter(|problem| !now.contains(problem)) {
                 tracing::info!("resolved: {}", problem.summary());
@@ -125,10 +128,13 @@ impl Control {
     }
 
     /// Adds the problems of these nodes, and the slots that lack a copy. The nodes have just published their figures for the report.
+    ///
+    /// The links of a node that is `starting` have been silent because it was down, which says nothing about the network.
     pub(crate) async fn add_problems(
         &self,
         health: &mut HealthReport,
         nodes: Vec<NodeId>,
+        starting: &BTreeSet<NodeId>,
         timeout: Duration,
     ) {
         let state = self.group.state().borrow().clone();
@@ -143,7 +149,8 @@ impl Control {
             reported.extend(problems.into_iter().map(|problem| (node, problem)));
         }
         let is_explained = |node: NodeId| {
-            health.failed_logs.contains(&node.to_string())
+            starting.contains(&node)
+                || health.failed_logs.contains(&node.to_string())
                 || reported
                     .iter()
                     .any(|(of, problem)| *of == node && !matches!(problem, Problem::LinkStalled(_)))
@@ -155,18 +162,15 @@ impl Control {
                 {
                     continue;
                 }
+                Problem::NoCommits(to) | Problem::LinkBroken(to) if starting.contains(&to) => continue,
                 Problem::LinkStalled(to) => (to, Problem::LinkStalled(reporter)),
                 _ => (reporter, problem),
-            };
-            let address = if state.members.contains_key(&node) {
-                state.address_of(node)
-            } else {
-                self.view.own_address()
             };
             let mut shown = NodeProblem::default();
             shown.node = node.to_string();
             shown.kind = problem.kind().into();
-            shown.text = format!("{address}: {}", describe(problem, &state));
+            shown.text = format!("{}: {}.", self.address_of(node), problem.summary());
+            shown.remedy = format!("{}.", remedy(problem, &state));
             health.problems.push(shown);
         }
         let uncounted =
@@ -210,8 +214,8 @@ fn add_slots_without_commits(
     status.slots_down.sort_by_key(|range| range.first);
 }
 
-/// What is wrong, and what to do.
-fn describe(problem: Problem, state: &ClusterState) -> String {
+/// What to do.
+fn remedy(problem: Problem, state: &ClusterState) -> String {
     let advice = match problem {
         Problem::Fault(Fault::DiskFull) => "Free space or delete keys",
         Problem::Fault(Fault::DiskStalled) => "Check the disk and its load",
@@ -241,5 +245,5 @@ fn describe(problem: Problem, state: &ClusterState) -> String {
             "Keep the other nodes running until they have refilled it. If it lacks the space, move the files out of damaged/"
         }
     };
-    format!("{}. {advice}", problem.summary())
+    advice.to_owned()
 }

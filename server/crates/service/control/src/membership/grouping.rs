@@ -17,7 +17,7 @@ use crate::run::Control;
 /// Between the steps of a regrouping, a node is short of its share by less than this part.
 const DRIFT_PART: u32 = 16;
 
-/// What a plan does to the replica sets. `docs/operate/replica-sets.md` describes the fields.
+/// What a plan does to the replica sets. `docs/reference/placement.md` describes the fields.
 #[derive(Debug, Serialize)]
 pub(crate) struct GroupingReport {
     replica_sets_before: usize,

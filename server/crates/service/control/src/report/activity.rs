@@ -59,6 +59,7 @@ pub(super) struct Counts {
     pub(super) hits: u64,
     pub(super) misses: u64,
     pub(super) evictions: u64,
+    /// Without redirections and `LOADING`, which every move and restart causes.
     pub(super) errors: u64,
 }
 
@@ -68,7 +69,7 @@ impl Counts {
             hits: totals.keyspace_hits,
             misses: totals.keyspace_misses,
             evictions: totals.evicted_keys,
-            errors: totals.errors,
+            errors: totals.errors.saturating_sub(totals.deferrals),
         }
     }
 }

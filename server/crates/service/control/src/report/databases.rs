@@ -8,7 +8,7 @@ use std::time::Duration;
 use carousel_cluster::config::ClusterState;
 use carousel_cluster::copysets::Choice;
 use carousel_protocol::admin::{HealthReport, Status};
-use carousel_protocol::prefixes::Rule;
+use carousel_protocol::databases::DatabaseReport;
 use carousel_protocol::{Database, NodeId, SlotId, SlotRun};
 use serde::Serialize;
 
@@ -40,36 +40,6 @@ impl<T> From<T> for WithDatabases<T> {
     fn from(reply: T) -> Self {
         Self { reply, databases: Vec::new(), is_standalone: None, grouping: None }
     }
-}
-
-/// One database. `docs/operate/status.md` describes the fields, which `cluster-admin` and the console read.
-#[derive(Debug, Serialize)]
-struct DatabaseReport {
-    number: u16,
-    slot: Option<u16>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    rule: Option<&'static Rule>,
-    is_used: bool,
-    state: State,
-    nodes: Vec<String>,
-    moves_to: Vec<String>,
-    copies: usize,
-    copies_wanted: usize,
-    keys: Option<u64>,
-    bytes: Option<u64>,
-    requests_per_s: Option<f64>,
-}
-
-/// The most important fact about a database.
-#[derive(Clone, Copy, Debug, Serialize)]
-#[serde(rename_all = "kebab-case")]
-enum State {
-    Down,
-    PartlyDown,
-    ChangingMode,
-    Moving,
-    LacksACopy,
-    Served,
 }
 
 /// What the members have reported of the databases.
@@ -188,7 +158,9 @@ impl DatabaseFigures {
             self.reports(state, state.plan.as_ref().map_or(&[][..], |plan| plan.targets.runs()));
         for database in &mut databases {
             let only_slot = database.slot.filter(|_| database.rule.is_none());
-            database.state = outage(status, only_slot).unwrap_or(database.state);
+            if let Some(state) = outage(status, only_slot) {
+                database.state = state.into();
+            }
         }
         WithDatabases { reply: health, databases, is_standalone: None, grouping: None }
     }
@@ -215,20 +187,20 @@ impl DatabaseFigures {
             let usage = self.usage.get(&number).copied().unwrap_or_default();
             let rate = self.rates.get(&number).copied();
             let database_state = if state.databases.split_of(number).is_some() {
-                State::ChangingMode
+                "changing-mode"
             } else if target.is_some() || is_spread && !targets.is_empty() {
-                State::Moving
+                "moving"
             } else if coverage.copies < copies_wanted {
-                State::LacksACopy
+                "lacks-a-copy"
             } else {
-                State::Served
+                "served"
             };
             DatabaseReport {
                 number,
                 slot: home.map(SlotId::get),
-                rule,
+                rule: rule.cloned(),
                 is_used: usage.is_used || rate.is_some() || home.is_some() && coverage.is_unknown,
-                state: database_state,
+                state: database_state.into(),
                 nodes: addresses(run),
                 moves_to: addresses(target),
                 copies: coverage.copies,
@@ -253,15 +225,13 @@ impl DatabaseFigures {
 }
 
 /// How the slots that are down affect the database in the slot `home`, or a sharded one.
-fn outage(status: &Status, home: Option<u16>) -> Option<State> {
+fn outage(status: &Status, home: Option<u16>) -> Option<&'static str> {
     match home {
-        Some(slot) => status
-            .slots_down
-            .iter()
-            .any(|range| (range.first..=range.last).contains(&slot))
-            .then_some(State::Down),
+        Some(slot) => {
+            status.slots_down.iter().any(|range| (range.first..=range.last).contains(&slot)).then_some("down")
+        }
         None if status.slots_down.is_empty() => None,
-        None if status.slots_served == 0 => Some(State::Down),
-        None => Some(State::PartlyDown),
+        None if status.slots_served == 0 => Some("down"),
+        None => Some("partly-down"),
     }
 }

@@ -83,9 +83,9 @@ impl Control {
         state: &ClusterState,
         reports: &BTreeMap<NodeId, DiskReport>,
     ) {
-        let address = |node: NodeId| {
-            if state.members.contains_key(&node) { state.address_of(node) } else { self.view.own_address() }
-        };
+        for (node, report) in reports {
+            health.sync_us.extend(report.median_sync.map(|time| (node.to_string(), time.as_micros() as u64)));
+        }
         let policies = || reports.values().map(|report| report.logging);
         // A member of the last release has a policy of its own, and does not report it.
         if state.is_upgraded() || reports.len() >= state.members.len() {
@@ -101,15 +101,16 @@ impl Control {
             problem.node = node.to_string();
             problem.kind = "no-log".into();
             problem.text = format!(
-                "{}: it keeps no log, but its copies count towards the write quorum. Restart it with appendonly yes",
-                address(*node)
+                "{}: it keeps no log, but its copies count towards the write quorum.",
+                self.address_of(*node)
             );
+            problem.remedy = "Restart it with appendonly yes.".into();
             health.problems.push(problem);
         }
         for (node, median) in slow_disks(reports) {
             health.add_note(NoteCode::SlowDisk.saying(format!(
                 "The disk of {} is slow: half of its syncs take {} ms or more. Writes wait for it whenever they need its copy.",
-                address(node),
+                self.address_of(node),
                 median.as_millis()
             )));
         }

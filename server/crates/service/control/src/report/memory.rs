@@ -26,6 +26,7 @@ const LARGE_PERCENT: u64 = 10;
 /// A member that is nearly full, and can evict nothing.
 pub(super) struct FillingNode {
     node: NodeId,
+    address: String,
     /// The share of `bytes_max` that is in use.
     percent: u64,
     bytes_max: u64,
@@ -51,28 +52,40 @@ impl Control {
             if percent < WARNING_PERCENT {
                 return None;
             }
-            let reply = timeout(TIMEOUT, ask(&self.group, node, &NodeRequest::OutOfMemory, TIMEOUT)).await;
-            let is_exhausted = matches!(reply, Ok(Ok(NodeReply::OutOfMemory(true))));
-            is_exhausted.then_some(FillingNode { node, percent, bytes_max: stats.bytes_max })
+            let is_exhausted = timeout(TIMEOUT, self.is_exhausted(node)).await == Ok(true);
+            is_exhausted.then_some(FillingNode {
+                node,
+                address: self.address_of(node),
+                percent,
+                bytes_max: stats.bytes_max,
+            })
         });
         join_all(asked.collect::<Vec<_>>()).await.into_iter().flatten().collect()
     }
+
+    async fn is_exhausted(&self, node: NodeId) -> bool {
+        if node == self.me {
+            return is_exhausted_here(&self.view, &self.shards).await;
+        }
+        let reply = ask(&self.group, node, &NodeRequest::OutOfMemory, TIMEOUT).await;
+        matches!(reply, Ok(NodeReply::OutOfMemory(true)))
+    }
 }
 
-/// What `status` says of those members. `usage` has the sizes of the databases.
+/// What `status` says of those nodes. `usage` has the sizes of the databases.
 pub(super) fn notes(state: &ClusterState, filling: &[FillingNode], usage: &Usage) -> Vec<Note> {
-    let full = out_of_memory_note(state, filling).map(|text| NoteCode::MemoryFull.saying(text));
+    let full = out_of_memory_note(filling).map(|text| NoteCode::MemoryFull.saying(text));
     let growing = filling.iter().filter_map(|node| growth_note(state, node, usage));
     full.into_iter().chain(growing.map(|text| NoteCode::MemoryFilling.saying(text))).collect()
 }
 
-fn out_of_memory_note(state: &ClusterState, filling: &[FillingNode]) -> Option<String> {
+fn out_of_memory_note(filling: &[FillingNode]) -> Option<String> {
     let full = filling.iter().filter(|one| one.percent >= FULL_PERCENT);
-    let addresses: Vec<_> = full.map(|one| state.address_of(one.node)).collect();
+    let addresses: Vec<_> = full.map(|one| one.address.as_str()).collect();
     (!addresses.is_empty()).then(|| {
         format!(
-            "The memory of {} is at least {FULL_PERCENT} % full, and nothing can be evicted. At the limit, writes to slots with a copy \
-             there get OOM. Delete keys, raise maxmemory, or spread sharded databases over more nodes.",
+            "The memory of {} is at least {FULL_PERCENT} % full, and nothing can be evicted. At the limit, writes to keys with a copy \
+             there get OOM. Reads and deletions still work.",
             addresses.join(", ")
         )
     })
@@ -93,16 +106,15 @@ fn growth_note(state: &ClusterState, filling: &FillingNode, usage: &Usage) -> Op
         !is_spread && 100 * bytes >= LARGE_PERCENT * filling.bytes_max
     };
     let large: Vec<_> = numbers.iter().filter(is_worth_sharding).map(u16::to_string).collect();
-    let used =
-        format!("{} has used {} % of its memory for data", state.address_of(filling.node), filling.percent);
+    let used = format!("{} has used {} % of its memory for data", filling.address, filling.percent);
     if large.is_empty() {
         // At the limit, the note on OOM gives the same advice.
-        let note = format!("{used}. At the limit, writes get OOM: delete keys, or raise maxmemory.");
+        let note = format!("{used}. At the limit, writes get OOM.");
         return (filling.percent < FULL_PERCENT).then_some(note);
     }
     Some(format!(
-        "{used}, and holds unsharded databases ({}). Such a database does not spread to more nodes by itself: raise maxmemory, or \
-         shard it. 'database shard N --dry-run' says how.",
+        "{used}, and holds unsharded databases ({}). Such a database does not spread to more nodes by itself. \
+         'database shard N --dry-run' says how to shard it.",
         large.join(", ")
     ))
 }

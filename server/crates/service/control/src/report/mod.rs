@@ -12,6 +12,7 @@ pub(crate) mod locks;
 pub(crate) mod memory;
 pub(crate) mod notes;
 pub(crate) mod prefixes;
+pub(crate) mod presence;
 pub mod service_manager;
 pub(crate) mod sharding_costs;
 pub(crate) mod status;

@@ -13,14 +13,14 @@ use crate::run::Control;
 
 /// [`of_state`], for replies whose notes have no codes.
 pub(crate) fn notes(state: &ClusterState) -> Vec<String> {
-    of_state(state).into_iter().map(|note| note.text).collect()
+    of_state(state).iter().map(Note::with_remedy).collect()
 }
 
 /// The notes that follow from the agreed state alone.
 pub(super) fn of_state(state: &ClusterState) -> Vec<Note> {
     let nodes = state.members.len();
     if nodes == 0 {
-        return vec![NoteCode::NoCluster.saying("This node is on its own: create a cluster with 'create'.")];
+        return vec![NoteCode::NoCluster.saying("This node is on its own.")];
     }
     let replicas = usize::from(state.replicas);
     let mut notes = Vec::from_iter(on_loss_of_a_node(state));
@@ -50,13 +50,13 @@ fn on_loss_of_a_node(state: &ClusterState) -> Option<Note> {
     let replicas = usize::from(state.replicas);
     let write = usize::from(state.write_quorum);
     Some(match state.members.len() {
-        1 => NoteCode::OneNode.saying("One node: losing it loses all data. Add two more with 'add-node'."),
+        1 => NoteCode::OneNode.saying("One node: losing it loses all data."),
         2 if write > 1 => NoteCode::TwoNodes.saying(
             "Two nodes: the data survives the loss of one, but writes stop, because each needs both. Only one node votes in \
-             the config group. Add a third.",
+             the config group.",
         ),
         2 => NoteCode::TwoNodes
-            .saying("Two nodes: only one of them votes, and there is no failover without it. Add a third."),
+            .saying("Two nodes: only one of them votes, and there is no failover without it."),
         _ if replicas == 1 => NoteCode::OneCopy
             .saying("One copy per slot: a node's slots are down while it is, and lost with its disk."),
         nodes if write >= replicas.min(nodes) => NoteCode::WriteNeedsEveryCopy
@@ -71,14 +71,13 @@ fn on_member(state: &ClusterState, node: NodeId) -> Option<Note> {
         _ if state.leaving.contains(&node) => return None,
         MemberStatus::Active | MemberStatus::Standby if state.repairing.contains(&node) => {
             NoteCode::CopiesRebuilt.saying(format!(
-                "{address} was dead for too long, so its copies {} rebuilt on other nodes. Run 'rebalance' when it is up, or \
-                 'remove-node --force' if it is gone for good.",
+                "{address} was dead for too long, so its copies {} rebuilt on other nodes.",
                 if state.plan.is_some() { "are being" } else { "were" }
             ))
         }
         MemberStatus::Active => return None,
         MemberStatus::Standby => NoteCode::NodeOnStandby.saying(format!(
-            "{address} has failed or restarted; it gets its primary slots back once it is healthy."
+            "{address} has failed or restarted, so other nodes lead its slots."
         )),
         MemberStatus::Draining => NoteCode::NodeDrained.saying(format!(
             "{address} has been drained, and stays drained until it restarts or you run 'rebalance'. Until then it leads no \
@@ -91,8 +90,7 @@ fn on_missing_copies(state: &ClusterState) -> Option<Note> {
     let with_weight = state.members.keys().filter(|node| state.weight_of(**node) > 0).count();
     let wanted = with_weight.min(state.replicas.into());
     let short = slots_in(state.slots.runs().iter().filter(|run| run.replicas.len() < wanted));
-    let text =
-        format!("{short} slots have fewer than {wanted} copies: run 'rebalance' when all nodes are up.");
+    let text = format!("{short} slots have fewer than {wanted} copies.");
     (short > 0 && state.plan.is_none()).then(|| NoteCode::MissingCopies.saying(text))
 }
 
@@ -112,20 +110,21 @@ impl Control {
             && let Some(lost) = list(lost)
         {
             notes.push(NoteCode::NoMajority.saying(format!(
-                "The config group has no majority (down: {lost}), so there is no failover and no change of the cluster. Start those \
-                 nodes, or run 'recover-config --accept-data-loss' if they are gone for good."
+                "The config group has no majority (down: {lost}), so there is no failover and no change of the cluster."
             )));
         }
         let open = stats.iter().filter(|(_, stats)| stats.peer_port_is_open).map(|(id, _)| *id);
+        let open = open.filter(|node| state.members.contains_key(node));
         if let Some(open) = list(open.collect()) {
-            notes.push(NoteCode::OpenPeerPort.saying(format!(
-                "The peer port of {open} is open beyond loopback without a secret. The cluster makes one once all its nodes are upgraded."
-            )));
+            notes.push(
+                NoteCode::OpenPeerPort
+                    .saying(format!("The peer port of {open} is open beyond loopback without a secret.")),
+            );
         }
         notes.extend(on_missing_copies(state));
         if let Some(without) = list(self.group.members_without_secret()) {
             notes.push(NoteCode::SecretNotEnforced.saying(format!(
-                "The cluster secret is not enforced yet, because {without} did not prove it: start them, with cluster-secret-file if the others have one, or remove them."
+                "The cluster secret is not enforced yet, because {without} did not prove it."
             )));
         }
         for (node, protocol) in self.group.outdated_members() {

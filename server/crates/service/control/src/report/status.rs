@@ -7,8 +7,7 @@ use carousel_cluster::config::ClusterState;
 use carousel_cluster::quorum::effective;
 use carousel_node::metrics::MoveFigures;
 use carousel_protocol::admin::{
-    DownRange, HealthReport, LocalReads, MovePace, Moves, NodeStatus, Progress, ReplicaLag, Status,
-    StatusReport, Stopped,
+    DownRange, HealthReport, MovePace, Moves, NodeStatus, Progress, ReplicaLag, Status, StatusReport, Stopped,
 };
 use carousel_protocol::note::Note;
 use carousel_protocol::{NodeId, SlotId, SlotRun};
@@ -25,55 +24,53 @@ use crate::tasks::join_all;
 /// How long the other members may take to say how much they hold.
 const STATS_TIMEOUT: Duration = Duration::from_millis(500);
 
-const WAY_OUT: &str =
-    "start the missing nodes with their data directories, or run 'failover --accept-data-loss'";
-
 /// A report that still lacks its notes, because those on memory need the sizes of the databases.
 struct Draft {
-    report: StatusReport,
+    health: HealthReport,
     notes: Vec<Note>,
     /// The nodes that have answered.
     answering: Vec<NodeId>,
     filling: Vec<FillingNode>,
-    /// See [`HealthReport::full_bytes`].
-    full_bytes: BTreeMap<String, u64>,
-    /// See [`HealthReport::compression_pending_keys`].
-    keys_to_compress: u64,
-    /// See [`HealthReport::local_reads`].
-    local_reads: BTreeMap<String, LocalReads>,
 }
 
 impl Control {
     pub(crate) async fn status(&self) -> WithDatabases<HealthReport> {
         let state = self.group.state().borrow().clone();
-        let (draft, failed_logs, move_pace, figures, disks, stored) = tokio::join!(
+        let (draft, failed_logs, move_pace, figures, disks, presences, stored) = tokio::join!(
             self.report(),
             self.failed_logs(),
             self.move_pace(),
             self.database_figures(&state),
             self.disk_reports(&state),
+            Box::pin(self.presences(&state)),
             Box::pin(self.exchange_stored_moments())
         );
-        let Draft { report, mut notes, answering, filling, full_bytes, keys_to_compress, local_reads } =
-            draft;
+        let Draft { mut health, mut notes, answering, filling } = draft;
         notes.extend(memory::notes(&state, &filling, figures.usage()));
-        let mut health = HealthReport::from(report);
+        notes.extend(presences.standby_note());
         for note in notes {
             health.add_note(note);
         }
         health.failed_logs = failed_logs.iter().map(NodeId::to_string).collect();
         health.move_pace = move_pace;
-        health.full_bytes = full_bytes;
-        health.compression_pending_keys = keys_to_compress;
-        health.local_reads = local_reads;
         health.last_backup = stored.backup();
         health.last_archived = stored.archive();
         health.is_standalone = state.databases.is_standalone;
         health.mode_change = state.databases.change.as_ref().map(|change| change.status());
-        self.add_problems(&mut health, answering, STATS_TIMEOUT).await;
+        health.consoles = presences.consoles(&state);
+        self.add_problems(&mut health, answering, &presences.starting(), STATS_TIMEOUT).await;
         self.add_durability(&mut health, &state, &disks);
         health.not_ready = self.view.unready().map(|reason| reason.summary().into());
         figures.with_health(health, &state)
+    }
+
+    /// The client address of a member, or of this node if it is in no cluster.
+    pub(crate) fn address_of(&self, node: NodeId) -> String {
+        let state = &self.view.map().state;
+        if node == self.me && !state.members.contains_key(&node) {
+            return self.view.own_address();
+        }
+        state.address_of(node)
     }
 
     async fn move_pace(&self) -> Option<MovePace> {
@@ -111,7 +108,11 @@ impl Control {
 
     async fn report(&self) -> Draft {
         let state = self.group.state().borrow().clone();
-        let (stats, upgrade) = tokio::join!(self.stats(&state), self.upgrade_note(&state));
+        let (mut stats, upgrade) = tokio::join!(self.stats(&state), self.upgrade_note(&state));
+        if state.members.is_empty() {
+            let bytes_max = self.view.limit_for_keys(false).map_or(0, |limit| limit.max(1));
+            stats.insert(self.me, NodeStats { bytes_max, ..stats_here(&self.view, &self.shards).await });
+        }
         let filling = self.filling_nodes(&stats).await;
         let unreachable = self.group.unreachable().borrow().clone();
         let starting: BTreeSet<_> =
@@ -154,16 +155,19 @@ impl Control {
         };
         let answering = stats.keys().copied().filter(|node| *node != self.me).chain([self.me]).collect();
         let report = StatusReport { status, read_quorum, replica_lag: replica_lag(&stats), moves };
-        let full_bytes =
+        let mut health = HealthReport::from(report);
+        health.full_bytes =
             stats.iter().filter_map(|(node, stats)| Some((node.to_string(), stats.full_bytes?))).collect();
-        let keys_to_compress = stats.values().filter_map(|stats| stats.keys_to_compress).sum();
-        let local_reads =
+        health.compression_pending_keys = stats.values().filter_map(|stats| stats.keys_to_compress).sum();
+        health.local_reads =
             stats.iter().filter_map(|(node, stats)| Some((node.to_string(), stats.local_reads?))).collect();
+        health.uncounted =
+            state.members.keys().filter(|node| !stats.contains_key(node)).map(NodeId::to_string).collect();
         let mut notes = of_state(&state);
         notes.extend(self.warnings(&state, &stats));
         notes.extend(change_note(&state));
         notes.extend(upgrade);
-        Draft { report, notes, answering, filling, full_bytes, keys_to_compress, local_reads }
+        Draft { health, notes, answering, filling }
     }
 
     pub(crate) fn node_statuses(
@@ -265,23 +269,17 @@ fn slots_down(
             nodes.map(|node| state.address_of(*node)).collect::<Vec<_>>().join(", ")
         };
         let reason = if run.recovering {
-            format!(
-                "being recovered after the loss of its primary {primary}. If this lasts, too few intact copies are left: {WAY_OUT}"
-            )
+            format!("being recovered after the loss of its primary {primary}")
         } else if unreachable.contains(&run.primary()) {
             format!(
-                "its primary {primary} is down. If no failover follows, too few copies or voters are left: {WAY_OUT}. If a different node \
-                 answers there, check the mount of its data directory"
+                "its primary {primary} is down. If a different node answers there, check the mount of its data directory"
             )
         } else if starting.contains(&run.primary()) {
             format!(
                 "its primary {primary} has started and is not registered yet: more than half of the voters must run"
             )
         } else if copies < needed {
-            format!(
-                "a write needs {needed} copies, and only {copies} can be reached (down: {}): {WAY_OUT}",
-                missing()
-            )
+            format!("a write needs {needed} copies, and only {copies} can be reached (down: {})", missing())
         } else {
             continue;
         };
@@ -302,7 +300,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn slots_of_a_dead_primary_are_reported_as_few_ranges_with_what_to_do() {
+    fn slots_of_a_dead_primary_are_reported_as_few_ranges_with_the_reason() {
         let node = |n: u8| NodeId([n; 20]);
         let spec = |n: u8| MemberSpec {
             id: node(n),

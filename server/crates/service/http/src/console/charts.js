@@ -1,7 +1,8 @@
 // Charts of the last five minutes. The nodes give their history when the page opens, and the page extends it.
 
+import { chosenIndex, followInput } from "./cursor.js";
 import { byId, fill, html, svg, swatch } from "./dom.js";
-import { UNKNOWN, compact, duration, percent, time } from "./format.js";
+import { UNKNOWN, bytes, compact, duration, listed, percent, time } from "./format.js";
 import { NODES_LISTED_MAX, shareOfLimit, sum } from "./model.js";
 
 /** @import {Cluster, Point, ServicePoint} from "./model.js" */
@@ -9,6 +10,7 @@ import { NODES_LISTED_MAX, shareOfLimit, sum } from "./model.js";
 /**
  * @typedef {object} Sample
  * @property {number} atMs
+ * @property {boolean} isAfterGap nothing is known of the time before it
  * @property {Map<string, number>} requests per second, by node id
  * @property {number | undefined} slowest the highest latency of a client, in ns
  * @property {number | undefined} p99 of the clients' latency. This and the next two are those of the slowest node, in ns.
@@ -20,12 +22,12 @@ import { NODES_LISTED_MAX, shareOfLimit, sum } from "./model.js";
  * @property {number | undefined} evictions
  * @property {number | undefined} errors
  *
- * @typedef {Exclude<keyof Sample, "atMs" | "requests">} Kind A series of the charts. Its name is also the class of its colour.
+ * @typedef {Exclude<keyof Sample, "atMs" | "isAfterGap" | "requests">} Kind A series of the charts. Its name is also the class of its colour.
  */
 
 const WINDOW_MS = 300_000;
 const HIT_RATIO_SAMPLES = 10;
-/** In a large cluster, the values under the pointer name only this many nodes. */
+/** In a large cluster, the values at the cursor name only this many nodes. */
 const BUSIEST_NODES = 5;
 
 /** The plots' view box is this wide and high, and is stretched to fit. */
@@ -34,15 +36,11 @@ const SIDE = 100;
 /** @type {Sample[]} Oldest first. */
 let samples = [];
 
-/** @type {{id: string, share: number} | undefined} The chart under the pointer, and the share of its width to the left of that. */
-let pointer;
+/** The history was interrupted after the last sample. */
+let isInGap = false;
 
-/** @param {string} id */
-function hovered(id) {
-  if (pointer?.id !== id) return undefined;
-  const wantedMs = (samples.at(-1)?.atMs ?? 0) - (1 - pointer.share) * WINDOW_MS;
-  return samples.find(({ atMs }) => Math.abs(atMs - wantedMs) < 1500);
-}
+/** @type {Cluster["sorted"]} The members when the charts were last drawn. */
+let members = [];
 
 /**
  * The highest of the values that are known.
@@ -65,6 +63,7 @@ function sampleOf(atMs, byNode) {
   const total = (/** @type {(service: ServicePoint) => number} */ rate) => (services.length > 0 ? sum(services, rate) : undefined);
   return {
     atMs,
+    isAfterGap: false,
     requests: new Map([...byNode].map(([id, point]) => [id, point.requests_per_s])),
     slowest: highest(services.map((service) => service.slowest_ns)),
     p99: highest(services.map((service) => service.p99_ns)),
@@ -83,7 +82,14 @@ function sampleOf(atMs, byNode) {
  * @param {Map<string, Point>} points by node id
  */
 export function record(atMs, points) {
-  samples = [...samples.filter((sample) => sample.atMs > atMs - WINDOW_MS - 2000), sampleOf(atMs, points)];
+  const recent = samples.filter((sample) => sample.atMs > atMs - WINDOW_MS - 2000);
+  samples = [...recent, { ...sampleOf(atMs, points), isAfterGap: isInGap }];
+  isInGap = false;
+}
+
+/** No line or area leads from the last sample to the next. */
+export function recordGap() {
+  isInGap = true;
 }
 
 /**
@@ -106,7 +112,8 @@ export function recordHistory(history) {
       const point = slowerFirst[0] ?? endingWithin(2000)[0];
       if (point) byNode.set(id, point);
     }
-    if (byNode.size > 0) earlier.push(sampleOf(atMs, byNode));
+    const isAfterGap = earlier.at(-1)?.atMs !== atMs - 1000;
+    if (byNode.size > 0) earlier.push({ ...sampleOf(atMs, byNode), isAfterGap });
   }
   // The page's first sample has no rates and no latency, because those need two polls.
   samples = [...earlier, ...samples.slice(earlier.length > 0 ? 1 : 0)];
@@ -126,33 +133,47 @@ function position(sample, share) {
  * @param {string[]} labels of the top, the middle and the bottom
  * @param {Element[]} shapes
  * @param {Element[]} legend
- * @param {(sample: Sample) => Element[]} values to show under the pointer
+ * @param {(sample: Sample) => Element[]} values to show at the cursor
  */
 function draw(id, labels, shapes, legend, values) {
   const chart = byId(id);
-  chart.onpointermove = chart.onpointerleave = (event) => {
-    const plot = chart.querySelector("svg")?.getBoundingClientRect();
-    pointer = plot && event.type === "pointermove" ? { id, share: (event.clientX - plot.left) / plot.width } : undefined;
-    draw(id, labels, shapes, legend, values);
-  };
-  const sample = hovered(id);
+  const times = samples.map(({ atMs }) => atMs);
+  followInput(chart, times, WINDOW_MS, () => draw(id, labels, shapes, legend, values));
+  /** @type {Sample | undefined} */
+  const sample = samples[chosenIndex(chart, times)];
   const marks = sample ? [svg("path", { class: "cursor", d: `M${position(sample, 0)}V0` })] : [];
-  const side = (pointer?.share ?? 0) > 0.5 ? "left" : "right";
+  const side = sample && (times.at(-1) ?? 0) - sample.atMs < WINDOW_MS / 2 ? "left" : "right";
   const grid = svg("path", { class: "grid", d: `M0 0H${SIDE}M0 ${SIDE / 2}H${SIDE}M0 ${SIDE}H${SIDE}` });
   fill(id, [
     html("div", "legend", ...legend),
     html("div", "y-axis", ...labels.map((label) => html("span", "", label))),
     svg("svg", { viewBox: `0 0 ${SIDE} ${SIDE}`, preserveAspectRatio: "none", "aria-hidden": "true" }, grid, ...shapes, ...marks),
     html("div", "x-axis", ...["5 min ago", "2.5 min", "now"].map((label) => html("span", "", label))),
-    ...(sample ? [html("div", `values ${side}`, html("span", "muted", time(sample.atMs)), ...values(sample))] : []),
+    ...(sample ? [html("div", `values ${side}`, html("span", "muted", time(sample.atMs)), ...values(sample), ...omissions(sample))] : []),
   ]);
+}
+
+/**
+ * Names the nodes that a sample leaves out.
+ * @param {Sample} sample
+ */
+function omissions(sample) {
+  const missing = members.filter(({ id }) => !sample.requests.has(id)).map(({ address }) => address);
+  return missing.length > 0 ? [html("span", "muted", `without ${listed(missing)}`)] : [];
+}
+
+/** The runs of samples between the gaps. */
+function stretches() {
+  const starts = samples.flatMap((sample, index) => (index === 0 || sample.isAfterGap ? [index] : []));
+  return starts.map((start, index) => samples.slice(start, starts[index + 1]));
 }
 
 /** @param {Cluster} cluster */
 export function drawCharts(cluster) {
+  members = cluster.sorted;
   drawRequests(cluster);
   drawLatency();
-  drawMemory(cluster);
+  drawMemory();
   drawRates("reads", { hits: "Hits", misses: "Misses" });
   drawRates("evictions", { evictions: "Keys" });
   drawRates("errors", { errors: "Replies" });
@@ -179,7 +200,7 @@ function line(kind, height) {
     const value = sample[kind];
     if (value === undefined) return "";
     const at = position(sample, height(value));
-    return samples[index - 1]?.[kind] === undefined ? `M${at}h0` : `L${at}`;
+    return sample.isAfterGap || samples[index - 1]?.[kind] === undefined ? `M${at}h0` : `L${at}`;
   });
   return svg("path", { class: `line ${kind}`, d: steps.join("") });
 }
@@ -210,15 +231,17 @@ function drawRequests({ sorted }) {
   const upTo = (/** @type {Sample} */ sample, /** @type {number} */ end) =>
     sum(sorted.slice(0, end), ({ id }) => sample.requests.get(id));
   const top = topOfScale(samples.map((sample) => upTo(sample, sorted.length)));
-  const edge = (/** @type {number} */ end) => samples.map((sample) => position(sample, upTo(sample, end) / top));
-  const area = (/** @type {string} */ colour, /** @type {number} */ start, /** @type {number} */ end) =>
-    svg("path", { class: `area ${colour}`, d: `M${[...edge(end), ...edge(start).reverse()].join("L")}Z` });
+  const edge = (/** @type {Sample[]} */ stretch, /** @type {number} */ end) => stretch.map((sample) => position(sample, upTo(sample, end) / top));
+  const area = (/** @type {string} */ colour, /** @type {number} */ start, /** @type {number} */ end) => {
+    const outlines = stretches().map((stretch) => `M${[...edge(stretch, end), ...edge(stretch, start).reverse()].join("L")}Z`);
+    return svg("path", { class: `area ${colour}`, d: outlines.join("") });
+  };
   const isLarge = sorted.length > NODES_LISTED_MAX;
   const areas = isLarge ? [area("busy", 0, sorted.length)] : sorted.map(({ colour }, index) => area(colour, index, index + 1));
   const values = (/** @type {Sample} */ sample) => {
     const rate = (/** @type {string} */ id) => sample.requests.get(id) ?? 0;
     const named = isLarge ? sorted.toSorted((a, b) => rate(b.id) - rate(a.id)).slice(0, BUSIEST_NODES) : sorted;
-    return named.map(({ id, address, colour }) => swatch(colour, `${address} `, html("b", "", `${compact(rate(id))}/s`)));
+    return named.filter(({ id }) => sample.requests.has(id)).map(({ id, address, colour }) => swatch(colour, `${address} `, html("b", "", `${compact(rate(id))}/s`)));
   };
   draw("requests", [top, top / 2, 0].map(compact), areas, [html("span", "muted", isLarge ? "all nodes" : "by node")], values);
 }
@@ -239,14 +262,13 @@ function drawLatency() {
   fill("latency-peak", [peak === undefined ? "" : `peak ${duration(peak)}`]);
 }
 
-/**
- * The data of the fullest node against its limit. A cache is meant to be full, so the line has no colour of health.
- * @param {Cluster} cluster
- */
-function drawMemory({ members }) {
+/** The data of the fullest node against its limit. A cache is meant to be full, so the line has no colour of health. */
+function drawMemory() {
   const names = { fullest: "Fullest node" };
-  const hasLimit = members.some(({ activity }) => activity?.service?.memory.bytes_max);
-  const legend = hasLimit ? figures(samples.at(-1), names, percent) : [html("span", "muted", "maxmemory is not set")];
+  const limited = members.flatMap(({ activity }) => (activity?.service?.memory.bytes_max ? [activity.service.memory] : []));
+  const fullest = limited.sort((a, b) => (shareOfLimit(a) ?? 0) - (shareOfLimit(b) ?? 0)).at(-1);
+  const limit = html("span", "muted", fullest ? `of ${bytes(fullest.bytes_max ?? 0)}` : "maxmemory is not set");
+  const legend = fullest ? [...figures(samples.at(-1), names, percent), limit] : [limit];
   const shape = line("fullest", (share) => Math.min(1, share));
   draw("memory", [1, 0.5, 0].map(percent), [shape], legend, (sample) => figures(sample, names, percent));
 }

@@ -1,15 +1,15 @@
 // The cluster's mode, and the table of the databases in use.
 
-import { bar, byId, fill, html, swatch } from "./dom.js";
+import { bar, byId, fill, html, labelledRow, swatch } from "./dom.js";
 import { UNKNOWN, bytes, count, databaseNames, plural } from "./format.js";
 
 /** @import {Cluster, Database, ModeChange, Overview, Rule, Verdict} from "./model.js" */
 
-/** @typedef {{number: number, prefixes: {prefix: string, bytes: number}[]}} PrefixSummary */
+/** @typedef {{number: number, prefixes: {prefix: string, bytes: number}[], is_estimate: boolean}} PrefixSummary */
 
 const PREFIXES_SHOWN = 6;
 
-const COLUMNS = ["Database", "State", "Primary", "Copies", "Keys", "Size", "Requests/s"];
+const COLUMNS = ["Database", "State", "Primary", "Copies", "Keys", "Memory", "Requests/s"];
 
 /** @type {Record<string, Verdict>} */
 const STATES = {
@@ -36,16 +36,33 @@ export function drawDatabases({ status, members }, cluster) {
   const cardOfMoves = byId(areAllUnsharded ? "databases-card" : "ring-card");
   if (byId("moves").parentElement !== cardOfMoves) cardOfMoves.append(byId("moves"));
 
-  const used = databases.filter((database) => database.is_used);
+  const used = databases.filter(isListed);
   const busiest = Math.max(1, ...used.map((database) => database.requests_per_s ?? 0));
   fill("databases-head", used.length > 0 ? [html("tr", "", ...COLUMNS.map((name) => html("th", "", name)))] : []);
   fill(
     "databases",
     used.map((database) => row(database, cluster, busiest, status?.mode_change)),
   );
-  const empty = databases.filter((database) => !database.is_used);
-  const text = used.length > 0 ? `Empty: ${databaseNames(empty)}.` : "All databases are empty.";
-  fill("databases-empty", empty.length > 0 ? [text] : []);
+  fill("databases-empty", describeEmpty(databases.filter((database) => !isListed(database))));
+}
+
+/**
+ * Whether the database has a row. Clients use database 0 by default, so it always has one.
+ * @param {Database} database
+ */
+export function isListed({ number, is_used }) {
+  return is_used || number === 0;
+}
+
+/**
+ * Names the databases without a row, and their primaries.
+ * @param {Database[]} empty
+ */
+function describeEmpty(empty) {
+  if (empty.length === 0) return [];
+  const primaries = [...new Set(empty.flatMap(({ nodes }) => nodes.at(0) ?? []))].sort();
+  const led = primaries.map((primary) => `${primary} is the primary of ${databaseNames(empty.filter(({ nodes }) => nodes[0] === primary))}.`);
+  return [[`Empty: ${databaseNames(empty)}.`, ...led].join(" ")];
 }
 
 /** @param {Database} database */
@@ -66,13 +83,15 @@ function describeRule(rule) {
  */
 export function drawPrefixes(summaries, databases) {
   const lines = databases.flatMap(({ number, rule }) => {
-    const all = summaries.find((summary) => summary.number === number)?.prefixes ?? [];
-    const sizes = all
+    const summary = summaries.find((summary) => summary.number === number);
+    const sizes = (summary?.prefixes ?? [])
       .filter((one) => one.bytes > 0)
       .slice(0, PREFIXES_SHOWN)
       .map((one) => html("span", "", one.prefix ? html("code", "", one.prefix) : "other keys", html("span", "muted", ` ${bytes(one.bytes)}`)));
     const name = html("b", "", `Database ${number}${rule ? ` ${describeRule(rule)}` : ""}`);
-    return rule || sizes.length > 0 ? [html("li", "", name, ...sizes)] : [];
+    const measure = html("span", "muted", summary?.is_estimate ? "(full sizes, from a sample)" : "(full sizes)");
+    if (sizes.length > 0) return [html("li", "", name, ...sizes, measure)];
+    return rule ? [html("li", "", name)] : [];
   });
   fill("prefixes", lines);
 }
@@ -100,7 +119,7 @@ function row(database, cluster, busiest, change) {
   const handOver = successor && successor !== primary ? ["→", swatch(colourOf(cluster, successor), successor)] : [];
   const mode = cluster.areAllUnsharded ? [] : [html("span", "tag", modeOf(database))];
   const rate = database.requests_per_s;
-  const cells = [
+  return labelledRow(COLUMNS, [
     [html("b", "", `Database ${database.number}`), ...mode],
     [html("span", `badge ${tone}`, label), ...(change?.databases.includes(database.number) ? progress(change) : [])],
     [html("span", "route", swatch(colour, primary ?? "all nodes"), ...handOver)],
@@ -108,9 +127,7 @@ function row(database, cluster, busiest, change) {
     [database.keys === null ? UNKNOWN : count(database.keys)],
     [database.bytes === null ? UNKNOWN : bytes(database.bytes)],
     [rate === null ? UNKNOWN : html("span", "share", bar(rate / busiest, colour), html("span", "", count(rate)))],
-  ].map((children) => html("td", "", ...children));
-  cells.forEach((cell, index) => (cell.dataset.label = COLUMNS[index]));
-  return html("tr", "", ...cells);
+  ]);
 }
 
 /**

@@ -2,6 +2,9 @@
 
 /** @typedef {Node | string} Child */
 
+/** The end of a name that is always shown. */
+const END_CHARACTERS = 10;
+
 /**
  * @param {string} tag
  * @param {string} className
@@ -23,6 +26,42 @@ export function svg(tag, attributes, ...children) {
   const element = document.createElementNS("http://www.w3.org/2000/svg", tag);
   for (const [name, value] of Object.entries(attributes)) element.setAttribute(name, String(value));
   element.append(...children);
+  return element;
+}
+
+/**
+ * @param {string} url
+ * @param {string} text
+ */
+export function link(url, text) {
+  const element = html("a", "", text);
+  element.setAttribute("href", url);
+  return element;
+}
+
+/**
+ * A row of a table. A narrow screen shows each cell's label instead of the table's head.
+ * @param {string[]} labels
+ * @param {Child[][]} cells the children of each
+ */
+export function labelledRow(labels, cells) {
+  const labelled = cells.map((children, index) => {
+    const cell = html("td", "", ...children);
+    cell.dataset.label = labels[index];
+    return cell;
+  });
+  return html("tr", "", ...labelled);
+}
+
+/**
+ * The name of a key on one line. If it lacks room, its middle is hidden, because long names often differ only at their end.
+ * @param {string} name
+ */
+export function keyName(name) {
+  const characters = [...name];
+  const start = html("span", "", characters.slice(0, -END_CHARACTERS).join(""));
+  const element = html("code", "key", start, html("span", "", characters.slice(-END_CHARACTERS).join("")));
+  element.title = name;
   return element;
 }
 

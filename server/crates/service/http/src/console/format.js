@@ -4,6 +4,8 @@ const EXACT = new Intl.NumberFormat("en", { maximumFractionDigits: 0 });
 const THREE_DIGITS = new Intl.NumberFormat("en", { maximumSignificantDigits: 3 });
 const COMPACT = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 3 });
 
+const NAMES_LISTED = 3;
+
 /** Stands for a value that is not known. */
 export const UNKNOWN = "–";
 
@@ -76,6 +78,15 @@ export function databaseNames(databases) {
   }
   const numbers = runs.map((run) => (run.length > 2 ? `${run[0]}–${run.at(-1)}` : run.join(", ")));
   return `${databases.length === 1 ? "database" : "databases"} ${numbers.join(", ")}`;
+}
+
+/**
+ * "a, b, c and 4 more".
+ * @param {string[]} names
+ */
+export function listed(names) {
+  const more = names.length - NAMES_LISTED;
+  return names.slice(0, NAMES_LISTED).join(", ") + (more > 0 ? ` and ${count(more)} more` : "");
 }
 
 /** @param {number} ms */

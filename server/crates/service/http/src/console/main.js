@@ -1,14 +1,15 @@
 // Polls the node and redraws the page.
 
-import { drawCharts, record, recordHistory } from "./charts.js";
+import { drawCharts, record, recordGap, recordHistory } from "./charts.js";
 import { drawDatabases, drawPrefixes } from "./databases.js";
-import { html } from "./dom.js";
 import { time } from "./format.js";
+import { drawHealth, drawNoConnection } from "./health.js";
 import { drawLocks } from "./locks.js";
-import { describe, nextPoints } from "./model.js";
-import { drawPanels, drawVerdict, showNotices } from "./panels.js";
+import { describe, forgetActivities, nextPoints } from "./model.js";
+import { drawPanels } from "./panels.js";
 import { drawRing } from "./ring.js";
 import { drawNoTop, drawTop } from "./top.js";
+import { drawTotals } from "./totals.js";
 
 /** @import {Overview} from "./model.js" */
 
@@ -17,6 +18,8 @@ const TOP_PAUSE_MS = 2000;
 const PREFIXES_PAUSE_MS = 5000;
 const LOCKS_PAUSE_MS = 3000;
 const TIMEOUT_MS = 5000;
+/** A longer time between two answers is a gap in the history. Browsers also pause a page that is hidden. */
+const GAP_MS = 4000;
 
 /** @type {{overview: Overview, atMs: number} | undefined} */
 let last;
@@ -36,15 +39,28 @@ async function load(name) {
   return response.json();
 }
 
+function interruptHistory() {
+  forgetActivities();
+  recordGap();
+}
+
+/** @param {Overview} overview */
+function runId({ activity, me }) {
+  return activity?.[me]?.run_id;
+}
+
 /** @param {Overview} overview */
 function show(overview) {
   const atMs = Date.now();
+  if (last && (atMs - last.atMs > GAP_MS || runId(overview) !== runId(last.overview))) interruptHistory();
   // The node may serve the same document twice, which would look like a second without requests.
-  if (overview.built_unix_ms !== last?.overview.built_unix_ms) record(atMs, nextPoints(overview));
+  if (overview.activity && overview.built_unix_ms !== last?.overview.built_unix_ms) record(atMs, nextPoints(overview));
   last = { overview, atMs };
   const cluster = describe(overview);
   drawDatabases(overview, cluster);
   drawPrefixes(prefixes, cluster.databases);
+  drawHealth(overview, cluster);
+  drawTotals(overview, cluster);
   drawPanels(overview, cluster);
   drawRing(cluster);
   drawCharts(cluster);
@@ -54,8 +70,8 @@ function show(overview) {
 /** @param {unknown} error */
 function showFailure(error) {
   const age = last ? ` The figures below are from ${time(last.atMs)}.` : "";
-  drawVerdict({ label: "No connection", tone: "error" });
-  showNotices([html("li", "error", `${error instanceof Error ? error.message : error}${age}`)]);
+  drawNoConnection(`${error instanceof Error ? error.message : error}${age}`);
+  interruptHistory();
   if (last) document.body.className = "stale";
 }
 

@@ -1,7 +1,5 @@
 // Turns the node's JSON (see ../overview.rs) into what the page shows.
 
-import { plural } from "./format.js";
-
 export const SLOTS = 16384;
 
 /** The page summarises a cluster with more nodes. */
@@ -18,6 +16,7 @@ const PROBLEMS = {
   "link-broken": "Link broken",
   "no-commits": "No commits",
   "files-lost": "Files lost",
+  "no-log": "No log",
   repairing: "Repairing",
 };
 
@@ -93,11 +92,18 @@ const PROBLEMS = {
  * @property {{bytes_per_second: number, limited_by: string, parked_requests: number, parked_ms: number}} [move_pace]
  * @property {{id: string, ms: number, slots_out_of_sync: number}[]} replica_lag
  * @property {{node: string, kind: string, text: string}[]} problems
- * @property {number} slots_lacking_copy
+ * @property {string[]} failed_logs
  * @property {string[]} leaving
- * @property {string[]} notes
+ * @property {string[]} [uncounted]
+ * @property {{text: string}} [durability]
+ * @property {Record<string, number>} [sync_us]
+ * @property {Record<string, {local: number, via_primary: number}>} [local_reads]
+ * @property {Record<string, string>} [consoles]
  * @property {{age_ms: number}} [last_backup]
  * @property {{age_ms: number}} [last_archived]
+ *
+ * @typedef {"note" | "activity" | "warning" | "fault" | "outage"} Severity
+ * @typedef {{severity: Severity, text: string, remedy: string, manual: string}} Finding
  *
  * @typedef {object} Overview
  * @property {string} version
@@ -106,6 +112,7 @@ const PROBLEMS = {
  * @property {number} built_unix_ms
  * @property {string | null} not_ready
  * @property {Status | null} status
+ * @property {{severity: Severity, summary: string, findings: Finding[]} | null} judgement
  * @property {Record<string, Activity> | null} activity
  * @property {{id: string, address: string, zone: string, health: string}[]} members
  * @property {Range[]} ranges
@@ -124,6 +131,7 @@ const PROBLEMS = {
  * @property {number} primaries
  * @property {number | undefined} keys
  * @property {number | undefined} lagMs
+ * @property {number | undefined} syncUs the median time of its recent syncs
  * @property {number | undefined} cores in use
  * @property {Activity | undefined} activity
  *
@@ -135,7 +143,6 @@ const PROBLEMS = {
  * @property {number} slotsDown
  * @property {Database[]} databases
  * @property {boolean} areAllUnsharded if so, numbers of slots say nothing about the keys
- * @property {Verdict} verdict
  */
 
 /** @type {Map<string, string>} A node keeps its colour while the page is open. */
@@ -197,8 +204,9 @@ export function describe(overview) {
       colour: colours.get(id) ?? "",
       health: healthOf(overview, id, health),
       primaries: sum(ranges, (range) => (range.nodes[0] === index ? size(range) : 0)),
-      keys: isUp ? (node?.keys ?? activity?.keys) : undefined,
+      keys: isUp && !status?.uncounted?.includes(id) ? (node?.keys ?? activity?.keys) : undefined,
       lagMs: isUp ? status?.replica_lag.find((lag) => lag.id === id)?.ms : undefined,
+      syncUs: status?.sync_us?.[id],
       cores: coresInUse(activity),
       activity,
     };
@@ -208,18 +216,7 @@ export function describe(overview) {
   const slotsDown = sum(down, size);
   const databases = status?.databases ?? [];
   const areAllUnsharded = databases.length > 0 && databases.every(({ slot, rule }) => slot !== null && !rule);
-  const cluster = { members, sorted: members.toSorted(byAddress), ranges, down, slotsDown, databases, areAllUnsharded };
-  return { ...cluster, verdict: verdictOf(overview, cluster) };
-}
-
-/**
- * How much lacks a copy: "3 databases" or "5,461 slots".
- * @param {Status} status
- * @param {Omit<Cluster, "verdict">} cluster
- */
-export function lackingCopy(status, { databases, areAllUnsharded }) {
-  const lacking = databases.filter(({ copies, copies_wanted }) => copies < copies_wanted).length;
-  return areAllUnsharded && lacking > 0 ? plural(lacking, "database") : plural(status.slots_lacking_copy, "slot");
+  return { members, sorted: members.toSorted(byAddress), ranges, down, slotsDown, databases, areAllUnsharded };
 }
 
 /**
@@ -231,37 +228,15 @@ export function lackingCopy(status, { databases, areAllUnsharded }) {
 function healthOf({ status, me, not_ready }, id, health) {
   const node = status?.nodes.find((node) => node.id === id);
   if (node && !node.reachable) return { label: "Down", tone: "error" };
+  if (status?.failed_logs.includes(id)) return { label: "Log failed", tone: "warning" };
   const problem = status?.problems.find((problem) => problem.node === id);
   if (problem) return { label: PROBLEMS[problem.kind] ?? problem.kind, tone: "warning" };
   if (node?.catching_up) return { label: "Catching up", tone: "warning" };
   if (id === me && not_ready) return { label: "Not ready", tone: "warning" };
   if (status?.leaving.includes(id)) return { label: "Leaving", tone: "busy" };
-  if (health === "standby") return { label: "Standby", tone: "warning" };
+  if (health === "standby") return { label: "Recovering", tone: "busy" };
   if (health === "draining") return { label: "Drained", tone: "busy" };
   return { label: "Up", tone: "good" };
-}
-
-/**
- * The most important fact about the cluster.
- * @param {Overview} overview
- * @param {Omit<Cluster, "verdict">} cluster
- * @returns {Verdict}
- */
-function verdictOf({ status, not_ready }, cluster) {
-  const { members, slotsDown, databases, areAllUnsharded } = cluster;
-  const databasesDown = databases.filter(({ state }) => state === "down").length;
-  const down = members.filter((member) => member.health.tone === "error").length;
-  const recovering = members.filter((member) => member.health.tone === "warning").length;
-  if (not_ready) return { label: `Not ready: ${not_ready}`, tone: "warning" };
-  if (!status) return { label: "Stopping", tone: "warning" };
-  if (areAllUnsharded && databasesDown > 0) return { label: `${plural(databasesDown, "database")} down`, tone: "error" };
-  if (slotsDown > 0) return { label: `${plural(slotsDown, "slot")} down`, tone: "error" };
-  if (down > 0) return { label: `${plural(down, "node")} down`, tone: "warning" };
-  if (status.problems.length > 0) return { label: plural(status.problems.length, "problem"), tone: "warning" };
-  if (recovering > 0) return { label: `${plural(recovering, "node")} recovering`, tone: "warning" };
-  if (status.rebalance) return { label: areAllUnsharded ? "Moving databases" : "Moving slots", tone: "busy" };
-  if (status.slots_lacking_copy > 0) return { label: `${lackingCopy(status, cluster)} lacking a copy`, tone: "warning" };
-  return { label: "Healthy", tone: "good" };
 }
 
 /**
@@ -274,6 +249,11 @@ export function shareOfLimit(memory) {
 
 /** @type {Map<string, Activity>} The last answer of each node. It outlasts a poll that the node misses, so no slow request is lost. */
 const lastActivities = new Map();
+
+/** After a gap in the history. What the nodes have done meanwhile must not be drawn as one second. */
+export function forgetActivities() {
+  lastActivities.clear();
+}
 
 /**
  * What each node has done since its last answer, by its id.

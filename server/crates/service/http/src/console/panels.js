@@ -1,15 +1,13 @@
-// The parts of the page that are text: notices, totals, moves, nodes, indexes, events and the slow log.
+// The parts of the page that are text: moves, nodes, indexes, events and the slow log.
 
-import { describeMove } from "./databases.js";
-import { bar, byId, fill, html, swatch } from "./dom.js";
-import { UNKNOWN, ago, bytes, compact, count, databaseNames, duration, percent, plural, time } from "./format.js";
-import { NODES_LISTED_MAX, SLOTS, lackingCopy, shareOfLimit, size, sum } from "./model.js";
+import { describeMove, isListed } from "./databases.js";
+import { bar, byId, fill, html, labelledRow, swatch } from "./dom.js";
+import { UNKNOWN, bytes, compact, count, databaseNames, duration, percent, plural, time } from "./format.js";
+import { NODES_LISTED_MAX, SLOTS, shareOfLimit, size } from "./model.js";
 import { receiver } from "./ring.js";
 
-/** @import {Cluster, Member, Overview, Verdict} from "./model.js" */
+/** @import {Cluster, Member, Overview} from "./model.js" */
 
-const NOTICES_OPEN = 2;
-const REASONS_MAX = 20;
 const FLOWS_MAX = 6;
 const SLOW_MAX = 30;
 /** Rows for nodes that are not healthy, in the summary of a large cluster. */
@@ -20,19 +18,16 @@ const COLUMNS = [
   ["Keys", (member) => member.keys, count],
   ["Memory", (member) => member.activity?.memory_bytes, bytes],
   ["Of limit", (member) => shareOfLimit(member.activity?.service?.memory), percent],
+  ["Data limit", (member) => member.activity?.service?.memory.bytes_max ?? undefined, bytes],
   ["CPU", (member) => member.cores, percent],
   ["Disk used", (member) => member.activity?.resources?.disk_used ?? undefined, percent],
+  ["Disk sync", (member) => member.syncUs, (us) => duration(1000 * us)],
   ["Requests/s", (member) => member.activity?.requests_per_s, count],
   ["Clients", (member) => member.activity?.clients, count],
   ["Replica lag", (member) => member.lagMs, (ms) => `${count(ms)} ms`],
 ];
 
-/** @param {Verdict} verdict */
-export function drawVerdict({ label, tone }) {
-  byId("verdict").className = `badge ${tone}`;
-  fill("verdict", [label]);
-  document.title = `${label} · Carousel`;
-}
+const INDEX_COLUMNS = ["Index", "Database", "Documents", "Failed", "Pending", "Memory"];
 
 /**
  * @param {Overview} overview
@@ -40,14 +35,11 @@ export function drawVerdict({ label, tone }) {
  */
 export function drawPanels(overview, cluster) {
   const { status } = overview;
-  drawVerdict(cluster.verdict);
   fill("source", [`seen from ${overview.address} · version ${overview.version}`]);
   const copies = Math.min(status?.replicas ?? 0, cluster.members.length);
   const quorums = status && copies > 1 ? `${copies} copies each; a write needs ${Math.min(status.write_quorum, copies)}` : "";
   fill("quorums", [quorums]);
   fill("database-quorums", [cluster.areAllUnsharded ? quorums : ""]);
-  drawNotices(overview, cluster);
-  drawTotals(overview, cluster);
   drawMoves(overview, cluster);
   drawNodes(cluster);
   drawIndexes(overview);
@@ -60,75 +52,10 @@ function drawIndexes({ indexes }) {
   byId("indexes-card").toggleAttribute("hidden", indexes.length === 0);
   const rows = indexes.map((index) => {
     const counts = [index.database, index.documents, index.failures, index.pending].map(count);
-    return html("tr", "", ...[index.name, ...counts, bytes(index.bytes)].map((text) => html("td", "", text)));
+    return labelledRow(INDEX_COLUMNS, [index.name, ...counts, bytes(index.bytes)].map((text) => [text]));
   });
+  fill("indexes-head", [html("tr", "", ...INDEX_COLUMNS.map((name) => html("th", "", name)))]);
   fill("indexes", rows);
-}
-
-/**
- * @param {Overview} overview
- * @param {Cluster} cluster
- */
-function drawNotices({ status }, cluster) {
-  const down = status?.slots_down ?? [];
-  const reasons = [...new Set(down.map(({ reason }) => reason))].slice(0, REASONS_MAX).map((reason) => {
-    const ranges = down.filter((range) => range.reason === reason);
-    return html("li", "error", html("b", "", `${whatIsDown(ranges, cluster)}: `), `${reason}.`);
-  });
-  const tone = cluster.verdict.tone === "good" || cluster.verdict.tone === "busy" ? "busy" : "warning";
-  const problems = (status?.problems ?? []).map(({ text }) => html("li", "warning", text));
-  const lacking = status?.slots_lacking_copy ? [`A copy is missing or behind for ${lackingCopy(status, cluster)}.`] : [];
-  const notes = [...lacking, ...(status?.notes ?? [])].map((note) => html("li", tone, note));
-  showNotices([...reasons, ...problems, ...notes]);
-}
-
-/**
- * @param {{first: number, last: number}[]} ranges
- * @param {Cluster} cluster
- */
-function whatIsDown(ranges, { databases, areAllUnsharded }) {
-  const slots = `${plural(sum(ranges, size), "slot")} down`;
-  const inside = databases.filter(({ slot }) => slot !== null && ranges.some(({ first, last }) => first <= slot && slot <= last));
-  if (inside.length === 0) return slots;
-  return areAllUnsharded ? `${databaseNames(inside)} down` : `${slots}, with ${databaseNames(inside)}`;
-}
-
-/**
- * Shows the first notices, and folds the others away so that the ring stays in view.
- * @param {Element[]} notices
- */
-export function showNotices(notices) {
-  const more = notices.slice(NOTICES_OPEN);
-  fill("notices", notices.slice(0, NOTICES_OPEN));
-  fill("more-notices", more);
-  fill("more-count", [plural(more.length, "more notice")]);
-  byId("more").hidden = more.length === 0;
-}
-
-/**
- * @param {Overview} overview
- * @param {Cluster} cluster
- */
-function drawTotals({ status }, { members }) {
-  const up = members.filter(({ health }) => health.tone !== "error").length;
-  const totals = [
-    ["Nodes up", `${up} of ${members.length}`],
-    ["Requests/s", compact(sum(members, ({ activity }) => activity?.requests_per_s))],
-    ["Keys", compact(sum(members, ({ keys }) => keys))],
-    ["Memory", bytes(sum(members, ({ activity }) => activity?.memory_bytes))],
-  ];
-  const compressing = members.filter(({ activity }) => activity?.service?.full_bytes);
-  if (compressing.length > 0) {
-    const held = sum(compressing, ({ activity }) => activity?.service?.memory.bytes);
-    const full = sum(compressing, ({ activity }) => activity?.service?.full_bytes ?? undefined);
-    totals.push(["Data, compressed", bytes(held)], ["Data, full size", bytes(full)]);
-  }
-  if (status?.last_backup) totals.push(["Last backup", ago(status.last_backup.age_ms)]);
-  if (status?.last_archived) totals.push(["Archive", ago(status.last_archived.age_ms)]);
-  fill(
-    "totals",
-    totals.map(([name, value]) => html("div", "", html("dt", "", name), html("dd", "", value))),
-  );
 }
 
 /** @param {{bytes_per_second: number, limited_by: string, parked_requests: number, parked_ms: number}} pace */
@@ -222,21 +149,19 @@ function drawNodes(cluster) {
   const rows = shown.map((member) => {
     const { colour, health, primaries } = member;
     const tags = [member.zone, member.isLeader ? "config leader" : ""].filter(Boolean);
-    const led = databases.filter(({ is_used, nodes }) => is_used && nodes[0] === member.address);
+    const led = databases.filter((database) => isListed(database) && database.nodes[0] === member.address);
     const ledNames = led.length > 0 ? databaseNames(led) : html("span", "muted", "none in use");
-    const cells = [
-      html("td", "", swatch(colour, html("b", "", member.address)), ...tags.map((tag) => html("span", "tag", tag))),
-      html("td", "", html("span", `badge ${health.tone}`, health.label)),
-      html("td", "", areAllUnsharded ? ledNames : html("span", "share", html("span", "", count(primaries)), bar(primaries / most, colour))),
+    const name = swatch(colour, html("b", "", member.address));
+    name.title = member.id;
+    return labelledRow(names, [
+      [name, ...tags.map((tag) => html("span", "tag", tag))],
+      [html("span", `badge ${health.tone}`, health.label)],
+      [areAllUnsharded ? ledNames : html("span", "share", html("span", "", count(primaries)), bar(primaries / most, colour))],
       ...COLUMNS.map(([, valueOf, format]) => {
         const value = valueOf(member);
-        return html("td", "", value === undefined ? UNKNOWN : format(value));
+        return [value === undefined ? UNKNOWN : format(value)];
       }),
-    ];
-    // A narrow screen shows these labels instead of the table's head.
-    cells.forEach((cell, index) => (cell.dataset.label = names[index]));
-    cells[0].title = member.id;
-    return html("tr", "", ...cells);
+    ]);
   });
   fill("nodes", rows);
 }

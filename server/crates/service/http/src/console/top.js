@@ -1,7 +1,7 @@
 // The busiest and largest keys and slots. The types are those of carousel_protocol::balance.
 
-import { fill, html } from "./dom.js";
-import { bytes, compact, plural } from "./format.js";
+import { fill, html, keyName } from "./dom.js";
+import { bytes, compact, listed, plural } from "./format.js";
 
 /** @import {Database} from "./model.js" */
 
@@ -16,6 +16,8 @@ import { bytes, compact, plural } from "./format.js";
  * @property {(Key & {type: string, bytes: number})[]} largest_keys
  * @property {Slot[]} busiest_slots
  * @property {Slot[]} largest_slots
+ * @property {boolean} is_searching
+ * @property {string[]} missing
  */
 
 /** Below this share of all requests, the busiest key or slot may be so by chance. */
@@ -30,8 +32,7 @@ const LISTS = ["busiest-keys", "busiest-slots", "largest-keys", "largest-slots"]
  * @param {number} share from 0 to 1
  */
 function row(name, details, amount, share) {
-  const what = html("span", "", html("code", "", name), html("small", "muted", details.filter(Boolean).join(" · ")));
-  what.title = name;
+  const what = html("span", "", keyName(name), html("small", "muted", details.filter(Boolean).join(" · ")));
   const percent = html("small", "muted", `${(100 * Math.min(1, share)).toFixed(1)} %`);
   return html("li", "", what, html("b", "amount", amount, percent));
 }
@@ -74,7 +75,11 @@ export function drawTop(top, databases) {
     top.largest_keys.map((key) => large(key.key, [key.type, ...place(key, databases)], key)),
     top.largest_slots.map((slot) => large(nameOf(slot, databases), [plural(slot.keys, "key"), slot.node], slot)),
   ];
-  lists.forEach((rows, index) => fill(LISTS[index], rows.length > 0 ? rows : [html("li", "muted", "None.")]));
+  if (top.is_searching) lists[LISTS.indexOf("largest-keys")].unshift(html("li", "muted", "The search is still running."));
+  lists.forEach((rows, index) => {
+    const missing = top.missing.length > 0 ? [html("li", "muted", `Without ${listed(top.missing)}.`)] : [];
+    fill(LISTS[index], [...missing, ...(rows.length > 0 ? rows : [html("li", "muted", "None.")])]);
+  });
 }
 
 /** @param {string} why */

@@ -6,6 +6,7 @@ use carousel_acl::Reason;
 use carousel_commands::DatabaseKeys;
 use carousel_node::NodeView;
 use carousel_node::clients::pubsub::Kind;
+use carousel_node::metrics::errors_by_code;
 use carousel_node::metrics::{CheckpointKind, CommandTotals, Totals};
 use carousel_protocol::command_table::EntryId;
 
@@ -225,8 +226,13 @@ fn commands(out: &mut Exposition, view: &NodeView, totals: &Totals) {
             family.histogram(&[("cmd", command)], &times, &LATENCY_BOUNDS, of.nanos as f64 / 1e3);
         }
     }
-    let mut family = out.counters("redis_errors_total", "Error replies, by their first word.");
-    totals.error_prefixes.iter().for_each(|(word, count)| family.sample(&[("err", word)], count));
+    let mut family = out.counters(
+        "redis_errors_total",
+        "Error replies, by their code. OTHER has the words that scripts make up.",
+    );
+    for (code, count) in errors_by_code(&totals.error_prefixes) {
+        family.sample(&[("err", code)], count);
+    }
 }
 
 fn cluster(out: &mut Exposition, view: &NodeView) {

@@ -2,6 +2,7 @@
 
 mod cluster;
 mod cluster_counters;
+mod errors;
 mod histogram;
 mod key_counts;
 mod latency;
@@ -17,6 +18,7 @@ mod sync_times;
 
 pub use cluster::ClusterStats;
 pub use cluster_counters::{ClusterCounters, Collected, Figures, Ledger};
+pub use errors::errors_by_code;
 pub use histogram::{Histogram, Times};
 pub use key_counts::PeerKeys;
 pub use latency::{LatencyMonitor, Series, Spike, event};

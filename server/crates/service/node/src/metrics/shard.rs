@@ -9,10 +9,8 @@ use carousel_protocol::NodeId;
 use carousel_protocol::command_table::{ENTRY_COUNT, EntryId};
 use carousel_shard::replication::progress::Lag;
 
+use super::errors;
 use super::histogram::{Histogram, Times};
-
-/// Words that errors begin with, of which each shard tells at most so many apart; as in Redis.
-const ERROR_PREFIXES_MAX: usize = 128;
 
 /// A number that one thread writes and any thread reads. Writing costs a load and a store, no locked instruction.
 #[derive(Default)]
@@ -251,6 +249,8 @@ metrics! {
         commands,
         /// Error replies.
         errors,
+        /// Those that are redirections or `LOADING`.
+        deferrals,
         /// Keys that were removed because their time had come.
         expired_keys,
         /// Keys that were removed because memory was short.
@@ -418,15 +418,9 @@ impl ShardMetrics {
     #[cold]
     pub fn error(&self, error: &[u8]) {
         self.errors.add(1);
-        let text = error.strip_prefix(b"-").unwrap_or(error);
-        let word = text.split(|byte| byte.is_ascii_whitespace()).next().unwrap_or_default();
-        let word = String::from_utf8_lossy(&word[..word.len().min(32)]);
-        let mut prefixes = self.error_prefixes.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(count) = prefixes.get_mut(&*word) {
-            *count += 1;
-        } else if prefixes.len() < ERROR_PREFIXES_MAX {
-            prefixes.insert(word.into_owned(), 1);
-        }
+        let word = errors::first_word(error);
+        self.deferrals.add(errors::is_deferral(&word).into());
+        errors::count(&mut self.error_prefixes.lock().unwrap_or_else(PoisonError::into_inner), word);
     }
 
     /// Notes how long each of so many requests of a command took, in all and, where that is wanted, for its distribution.
@@ -536,16 +530,6 @@ mod tests {
         assert_eq!(since.error_prefixes.into_iter().collect::<Vec<_>>(), [("OOM".to_string(), 1)]);
         assert_eq!(since.by_command[get.index()].calls, 1);
         assert_eq!(Totals::of(&shards).since(&Totals::default()), Totals::of(&shards));
-    }
-
-    #[test]
-    fn made_up_errors_do_not_fill_the_memory() {
-        let shard = ShardMetrics::default();
-        (0..1000).for_each(|i| shard.error(format!("-{i:0>1000}").as_bytes()));
-        let totals = Totals::of(&[Arc::new(shard)]);
-        assert_eq!(totals.errors, 1000);
-        assert!(totals.error_prefixes.len() <= ERROR_PREFIXES_MAX);
-        assert!(totals.error_prefixes.keys().all(|word| word.len() <= 32));
     }
 
     #[test]

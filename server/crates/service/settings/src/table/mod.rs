@@ -78,7 +78,7 @@ pub const TABLE: &[SettingSpec] = &[
          cluster has one node. `strict` refuses it, as a larger cluster does.",
     ),
     live("server-scope", "node", choice!(server_scope, ServerScope)).doc(
-        "What `INFO`, `SLOWLOG`, `MONITOR` and similar commands [cover](../operate/server-scope.md) in a standalone \
+        "What `INFO`, `SLOWLOG`, `MONITOR` and similar commands [cover](../operate/settings.md#server-scope) in a standalone \
          cluster and on the proxy port. A new standalone cluster gets `cluster`. A lone node ignores it.",
     ),
     live("save", "", words!(save, check_save)).unit("s changes").doc(
@@ -118,7 +118,7 @@ pub const TABLE: &[SettingSpec] = &[
          change feed reads them. All shards together keep at most a sixteenth of `maxmemory`.",
     ),
     live("requirepass", "", kinds::REQUIRED_PASSWORD).doc(
-        "[Password](../operate/password.md) of the user `default`. If it is empty, clients need none. A node must know it \
+        "[Password](../operate/security.md#the-password) of the user `default`. If it is empty, clients need none. A node must know it \
          to join the cluster.",
     ),
     fixed("aclfile", "", text!(aclfile)).doc(
@@ -405,7 +405,7 @@ pub const TABLE: &[SettingSpec] = &[
              `unknown-endpoint` gives only the port, so that the client keeps its host.",
         ),
     live("cluster-secret-file", "", text!(cluster_secret_file)).doc(
-        "File with a [secret](../operate/secret.md) that all members share, instead of the one that the cluster makes. \
+        "File with a [secret](../operate/security.md#the-cluster-secret) that all members share, instead of the one that the cluster makes. \
          Adding or removing it needs a restart.",
     ),
     live("cluster-second-secret-file", "", text!(cluster_second_secret_file)).doc(

@@ -1,4 +1,4 @@
-//! JSONPath (RFC 9535), and Redis' legacy paths. `docs/develop/json.md` lists the differences.
+//! JSONPath (RFC 9535), and Redis' legacy paths. `docs/reference/data-types.md` lists the differences.
 
 mod evaluate;
 mod parser;

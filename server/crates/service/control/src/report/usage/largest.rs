@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use carousel_commands::WalkPosition;
 use carousel_node::ShardSender;
-use carousel_protocol::balance::{KEY_BYTES_SHOWN, TOP_COUNT_MAX};
+use carousel_protocol::balance::{KEY_BYTES_SHOWN, TOP_COUNT_MAX, push_bounded_name};
 use carousel_protocol::{Database, SlotId};
 use carousel_shard::Shard;
 use carousel_store::ScanPosition;
@@ -31,7 +31,7 @@ const PATIENCE: Duration = Duration::from_millis(700);
 
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub(super) struct Found {
-    /// A long name is cut behind the part that is shown.
+    /// The name is [bounded](push_bounded_name).
     pub(super) key: Key,
     pub(super) value_type: String,
     pub(super) bytes: u64,
@@ -135,8 +135,9 @@ impl Search {
                     let next = table.scan(core.tables.hasher(), position, STEP_KEYS - read, &mut |entry| {
                         read += 1;
                         if entry.full_bytes() > least {
-                            let name = &entry.key()[..entry.key().len().min(KEY_BYTES_SHOWN + 1)];
-                            let key = (slot, database.get(), name.into());
+                            let mut name = Vec::new();
+                            push_bounded_name(&mut name, entry.key());
+                            let key = (slot, database.get(), name);
                             let value_type = entry.type_of().name().into();
                             found.push(Found { key, value_type, bytes: entry.full_bytes() as u64 });
                         }

@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use carousel_commands::Tables;
 use carousel_node::{NodeView, ShardSender};
 use carousel_protocol::{NodeId, Retired, SlotId};
 use carousel_runtime::cadence::next_tick;
@@ -142,7 +143,7 @@ impl Usage {
         match question {
             Question::Top(count) => Answer::Top(self.top(count).await),
             Question::Slots => {
-                let (slots, is_whole) = self.slots().await;
+                let (slots, is_whole) = self.slots(Tables::used_bytes_of).await;
                 Answer::Slots(is_whole.then_some(slots))
             }
             Question::ServiceHistory => Answer::ServiceHistory(self.history.lock().points_with_service()),
@@ -151,11 +152,11 @@ impl Usage {
     }
 
     /// The slots that have keys or requests, and whether all shards have answered.
-    async fn slots(&self) -> (Vec<SlotUsage>, bool) {
+    async fn slots(&self, bytes_of: fn(&Tables, SlotId) -> usize) -> (Vec<SlotUsage>, bool) {
         self.collect().await;
-        let sizes = self.on_shards(|core| {
+        let sizes = self.on_shards(move |core| {
             let led = core.tables.slots().filter(|slot| core.slots.is_primary_of(*slot));
-            led.map(|slot| (slot, core.tables.keys_of(slot), core.tables.used_bytes_of(slot)))
+            led.map(|slot| (slot, core.tables.keys_of(slot), bytes_of(&core.tables, slot)))
                 .collect::<Vec<_>>()
         });
         let (sizes, rates) = (sizes.await, self.rates.lock().await);

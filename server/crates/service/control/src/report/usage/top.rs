@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use carousel_commands::Tables;
 use carousel_protocol::SlotId;
 use carousel_protocol::balance::{BusyKey, KeyPlace, LargeKey, SlotFigures, TOP_COUNT_MAX, Top, key_text};
 use serde::{Deserialize, Serialize};
@@ -42,7 +43,8 @@ fn highest<T>(items: impl IntoIterator<Item = T>, count: usize, value: impl Fn(&
 impl Usage {
     pub(super) async fn top(self: &Arc<Self>, count: usize) -> NodeTop {
         let count = count.min(TOP_COUNT_MAX);
-        let ((all, is_whole), (largest_keys, is_searching)) = tokio::join!(self.slots(), self.largest_keys());
+        let ((all, is_whole), (largest_keys, is_searching)) =
+            tokio::join!(self.slots(Tables::full_bytes_of), self.largest_keys());
         let mut slots = highest(all.iter().copied(), count, |slot| slot.recent.into());
         slots.extend(highest(all.iter().copied(), count, |slot| slot.bytes as f64));
         slots.sort_by_key(|usage| usage.slot);
@@ -62,10 +64,7 @@ impl Usage {
 impl Control {
     pub(crate) async fn top(&self, count: usize) -> Result<Top> {
         let state = self.view.map().state.clone();
-        let address = |node| match state.members.contains_key(&node) {
-            true => state.address_of(node),
-            false => self.view.own_address(),
-        };
+        let address = |node| self.address_of(node);
         let primary = |slot: SlotId| address(state.primary_of(slot).unwrap_or(self.me));
         let place = |(slot, database, name): Key| KeyPlace {
             key: key_text(&name),
@@ -83,7 +82,9 @@ impl Control {
                 top.missing.push(address(node));
                 continue;
             };
-            top.missing.extend((!part.is_whole).then(|| address(node)));
+            if !part.is_whole {
+                top.missing.push(address(node));
+            }
             top.requests_per_s += part.requests_per_s;
             top.bytes += part.bytes;
             top.is_searching |= part.is_searching;

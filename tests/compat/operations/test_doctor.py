@@ -12,7 +12,7 @@ from ports import ask
 from test_platform import require, with_cgroup_limit
 from test_tls import Certificates
 
-PAGE = (Path(__file__).parents[3] / "docs/operate/doctor.md").read_text()
+PAGE = (Path(__file__).parents[3] / "docs/operate/monitoring.md").read_text()
 
 
 def findings(done):

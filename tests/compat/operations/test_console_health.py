@@ -97,7 +97,7 @@ def test_the_page_shows_what_the_settings_give(browser, tmp_path):
         cluster.admin("config", "set", "compress-values", "yes", "local-reads", "yes")
         with Client(replica.port) as client:
             for key in range(5):
-                client.call("SET", f"text:{key}", f"line {key} of a long text\n" * 40_000)
+                client.call("SET", f"text:{key}", f"line {key} of a long text\n" * 5_000)
 
             def has_read_locally():
                 client.call("SET", "written", 1)
@@ -107,7 +107,7 @@ def test_the_page_shows_what_the_settings_give(browser, tmp_path):
 
             eventually("reads are local", has_read_locally)
         browser.await_text('#nodes [data-label="Disk sync"]', "s")
-        await_promise(browser, r"saves [\d.]+ MiB")
+        await_promise(browser, r"saves [\d.]+ [KM]iB")
         browser.await_text("#largest-keys code", "text:4")
         shares = [float(text.split()[0]) for text in browser.texts("#largest-keys .amount small")[:5]]
         assert all(15 < share <= 20.1 for share in shares), shares

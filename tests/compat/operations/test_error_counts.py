@@ -21,4 +21,6 @@ def test_errors_of_scripts_hide_no_error_of_the_server_and_make_one_series(tmp_p
     assert info(node, "stats")["acl_access_denied_auth"] == "1"
     metrics = monitoring.fetch(f"http://{node.admin_address}/metrics")
     series = dict(re.findall(r'^redis_errors_total\{err="(.*)"\} (\d+)$', metrics, re.MULTILINE))
+    # The harness may have met the node while it was loading.
+    series.pop("LOADING", None)
     assert series == {"OTHER": "201", "WRONGPASS": "2", "WRONGTYPE": "1"}

@@ -160,6 +160,16 @@ async fn a_password_guards_everything_but_the_probes_and_is_never_shown() {
 }
 
 #[tokio::test]
+async fn the_manual_is_served_and_no_file_beside_it() {
+    let (_server, http) = start(&[]).await;
+    assert!(http.get("/manual/start/concepts.md").await.body.contains("<h1 id=\"concepts\">"));
+    assert!(http.get("/manual/").await.head.contains("location: SUMMARY.md"));
+    for path in ["/manual/../README.md", "/manual/%2e%2e/README.md", "/manual/start/../../Cargo.toml"] {
+        assert_eq!(http.get(path).await.status, 404, "{path}");
+    }
+}
+
+#[tokio::test]
 async fn a_user_sees_the_pages_whose_commands_it_may_run() {
     // `nobody:open sesame`
     let as_user = WRONG_USER;

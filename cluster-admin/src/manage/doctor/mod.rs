@@ -120,7 +120,7 @@ fn check_health(health: &HealthReport, judgement: &Judgement, report: &mut Repor
     }
     for finding in &judgement.findings {
         if finding.severity < Severity::Warning {
-            report.notes.push(format!("{} {}", finding.text, status::advice(finding)));
+            report.notes.push(format!("{}. {}", finding.text.trim_end_matches('.'), status::advice(finding)));
             continue;
         }
         let kind = match &*finding.code {

@@ -112,7 +112,10 @@ fn router(view: &Arc<NodeView>, control: WeakUnboundedSender<ToControl>) -> Rout
         .merge(prefixes.route_layer(guard(access::FOR_PREFIXES)))
         .merge(locks.route_layer(guard(access::FOR_LOCKS)))
         .fallback(async || {
-            plain(StatusCode::NOT_FOUND, "No such page. Try /, /metrics, /healthz, /readyz or /primary.")
+            plain(
+                StatusCode::NOT_FOUND,
+                "No such page. Try /, /manual/, /metrics, /healthz, /readyz or /primary.",
+            )
         })
         .method_not_allowed_fallback(async || {
             plain(StatusCode::METHOD_NOT_ALLOWED, "This port is read-only. Use GET or HEAD.")

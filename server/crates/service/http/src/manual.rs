@@ -3,7 +3,7 @@
 use std::path::{Component, Path, PathBuf};
 
 use axum::http::{StatusCode, header};
-use axum::response::{Html, IntoResponse, Response};
+use axum::response::{Html, IntoResponse, Redirect, Response};
 use axum::routing::get;
 use axum::{Router, extract};
 use pulldown_cmark::{Event, Options, Parser, Tag, TagEnd};
@@ -16,12 +16,14 @@ use super::plain;
 struct Docs;
 
 pub(super) fn router() -> Router {
-    Router::new().route("/manual/{*path}", get(serve))
+    Router::new()
+        .route("/manual/", get(async || Redirect::to("SUMMARY.md")))
+        .route("/manual/{*path}", get(serve))
 }
 
 async fn serve(extract::Path(path): extract::Path<String>) -> Response {
     let Some(file) = Docs::get(&path) else {
-        return plain(StatusCode::NOT_FOUND, "The manual has no such page. Try /manual/SUMMARY.md.");
+        return plain(StatusCode::NOT_FOUND, "The manual has no such page. Try /manual/.");
     };
     let media_type = match path.rsplit('.').next() {
         Some("md") => return Html(page(&path, &String::from_utf8_lossy(&file.data))).into_response(),

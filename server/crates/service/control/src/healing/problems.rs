@@ -162,7 +162,11 @@ impl Control {
                 {
                     continue;
                 }
-                Problem::NoCommits(to) | Problem::LinkBroken(to) if starting.contains(&to) => continue,
+                Problem::NoCommits(to) | Problem::LinkBroken(to)
+                    if starting.contains(&to) && nodes.contains(&to) =>
+                {
+                    continue;
+                }
                 Problem::LinkStalled(to) => (to, Problem::LinkStalled(reporter)),
                 _ => (reporter, problem),
             };

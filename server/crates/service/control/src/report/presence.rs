@@ -43,8 +43,9 @@ pub(super) struct Presences(BTreeMap<NodeId, Presence>);
 
 impl Presence {
     pub(crate) async fn of(view: &NodeView, shards: &[ShardSender]) -> Self {
-        let has_just_rejoined =
-            view.health.rejoined_at.get().is_some_and(|at| clock::now() < *at + STARTING_FOR);
+        let is_recent = |at: &Duration| clock::now() < *at + STARTING_FOR;
+        let has_just_rejoined = view.cluster_stats.started_as_member() == Some(true)
+            && view.health.rejoined_at.get().is_none_or(is_recent);
         let asked =
             shards.iter().map(|shard| tokio::time::timeout(SHARD_TIMEOUT, shard.ask(leads_standby_slot)));
         Self {
@@ -108,8 +109,10 @@ impl Presences {
         self.0.iter().filter_map(url_of).collect()
     }
 
-    pub(super) fn starting(&self) -> BTreeSet<NodeId> {
-        self.0.iter().filter(|(_, presence)| presence.is_starting).map(|(node, _)| *node).collect()
+    /// A member that gave no answer may have started since. One of the last release never gives one.
+    pub(super) fn starting(&self, state: &ClusterState) -> BTreeSet<NodeId> {
+        let is_starting = |node: &NodeId| self.0.get(node).map_or(state.is_upgraded(), |one| one.is_starting);
+        state.members.keys().copied().filter(is_starting).collect()
     }
 
     pub(super) fn standby_note(&self) -> Option<Note> {

@@ -58,7 +58,7 @@ impl Control {
         health.is_standalone = state.databases.is_standalone;
         health.mode_change = state.databases.change.as_ref().map(|change| change.status());
         health.consoles = presences.consoles(&state);
-        self.add_problems(&mut health, answering, &presences.starting(), STATS_TIMEOUT).await;
+        self.add_problems(&mut health, answering, &presences.starting(&state), STATS_TIMEOUT).await;
         self.add_durability(&mut health, &state, &disks);
         health.not_ready = self.view.unready().map(|reason| reason.summary().into());
         figures.with_health(health, &state)

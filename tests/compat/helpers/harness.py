@@ -227,13 +227,7 @@ def run_tool(argv, seconds=300, stdin=None):
     """Runs a client program; returns its output, and fails where it does."""
     argv = [str(a) for a in argv]
     done = subprocess.run(
-        argv,
-        input=stdin,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.STDOUT,
-        timeout=seconds,
-        text=True,
-        errors="replace",
+        argv, input=stdin, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, timeout=seconds, text=True, errors="replace"
     )
     assert done.returncode == 0, f"{' '.join(argv)} ended with {done.returncode}:\n{done.stdout}"
     return done.stdout

@@ -33,9 +33,7 @@ def test_connections_are_served_alike(shards, runtime):
             os.sched_setaffinity(0, mine)
             node.kill()
     least, most = min(served), max(served)
-    print(
-        f"{shards} shard(s), {runtime}: {sum(served) / SECONDS:.0f} replies/s, {least} to {most} per connection, {most / least:.2f} times"
-    )
+    print(f"{shards} shard(s), {runtime}: {sum(served) / SECONDS:.0f} replies/s, {least} to {most} per connection, {most / least:.2f} times")
     assert most <= RATIO_MAX * least
 
 

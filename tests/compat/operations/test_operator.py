@@ -42,26 +42,13 @@ def test_a_monitor_sees_what_all_others_ask(both):
         with another(raw) as monitor, another(raw) as worker:
             assert monitor.call("MONITOR") == b"+OK\r\n"
             # Keys of any shard, and one request that no shard executes.
-            for args in (
-                ["SET", "k", 'a "b"\r\n\x00\xff'.encode("latin1")],
-                ["get", "k"],
-                ["MSET", "x", 1, "y", 2],
-                ["PING"],
-            ):
+            for args in (["SET", "k", 'a "b"\r\n\x00\xff'.encode("latin1")], ["get", "k"], ["MSET", "x", 1, "y", 2], ["PING"]):
                 worker.call(*args)
             worker.call("CONFIG", "GET", "port")
             worker.call("AUTH", "default", "secret")
             worker.call("NOSUCH")
             # Of a transaction what is executed is shown, when it is: not what is discarded, and not what a watched key stops.
-            for args in (
-                ["MULTI"],
-                ["SET", "k", 1],
-                ["MSET", "x", 1, "y", 2],
-                ["SELECT", 1],
-                ["GET", "k"],
-                ["SELECT", 0],
-                ["exec"],
-            ):
+            for args in (["MULTI"], ["SET", "k", 1], ["MSET", "x", 1, "y", 2], ["SELECT", 1], ["GET", "k"], ["SELECT", 0], ["exec"]):
                 worker.call(*args)
             for args in (["MULTI"], ["SET", "k", 2], ["INCR", "k"], ["EXEC"], ["MULTI"], ["SET", "k", 3], ["DISCARD"]):
                 worker.call(*args)
@@ -192,10 +179,7 @@ def test_commands_are_counted_and_timed(both):
         info = raw.call("INFO", "everything").decode()
         counts = {}
         for name in ("set", "lpush", r"config\|get", r"config\|set", r"object\|encoding"):
-            found = re.search(
-                rf"cmdstat_{name}:calls=(\d+),usec=(\d+),usec_per_call=([\d.]+),rejected_calls=(\d+),failed_calls=(\d+)",
-                info,
-            )
+            found = re.search(rf"cmdstat_{name}:calls=(\d+),usec=(\d+),usec_per_call=([\d.]+),rejected_calls=(\d+),failed_calls=(\d+)", info)
             calls, usec, per_call, rejected, failed = found.groups()
             assert int(usec) > 0 or int(calls) < 3
             # Both are rounded.
@@ -213,9 +197,7 @@ def test_commands_are_counted_and_timed(both):
             assert b"$10\r\nconfig|get\r\n*4\r\n$5\r\ncalls\r\n:2\r\n" in raw.call("LATENCY", "HISTOGRAM", name)
         assert b"config|set" in raw.call("LATENCY", "HISTOGRAM", "config")
         histogram = raw.call("LATENCY", "HISTOGRAM", "set")
-        assert histogram.startswith(b"*2\r\n$3\r\nset\r\n*4\r\n$5\r\ncalls\r\n:50\r\n$14\r\nhistogram_usec\r\n*"), (
-            histogram
-        )
+        assert histogram.startswith(b"*2\r\n$3\r\nset\r\n*4\r\n$5\r\ncalls\r\n:50\r\n$14\r\nhistogram_usec\r\n*"), histogram
     assert stats[0] == stats[1]
 
 
@@ -271,9 +253,7 @@ def test_settings_change_together_or_not_at_all(both):
 
 def test_too_many_clients_are_told_so(both):
     for raw in both:
-        harness.eventually(
-            "earlier clients are gone", lambda: b"connected_clients:1\r\n" in raw.call("INFO", "clients")
-        )
+        harness.eventually("earlier clients are gone", lambda: b"connected_clients:1\r\n" in raw.call("INFO", "clients"))
         assert raw.call("CONFIG", "SET", "maxclients", 3) == b"+OK\r\n"
         with another(raw) as first, another(raw) as second:
             assert first.call("PING") == b"+PONG\r\n"
@@ -337,16 +317,8 @@ def test_a_socket_left_by_a_dead_process_is_replaced(tmp_path):
 
 def tcp_sockets_of(pid):
     """The local ends of a process' TCP sockets."""
-    inodes = {
-        re.search(r"socket:\[(\d+)\]|$", os.readlink(fd))[1]
-        for fd in Path(f"/proc/{pid}/fd").iterdir()
-        if fd.is_symlink()
-    }
-    rows = [
-        row.split()
-        for family in ("tcp", "tcp6")
-        for row in Path(f"/proc/{pid}/net/{family}").read_text().splitlines()[1:]
-    ]
+    inodes = {re.search(r"socket:\[(\d+)\]|$", os.readlink(fd))[1] for fd in Path(f"/proc/{pid}/fd").iterdir() if fd.is_symlink()}
+    rows = [row.split() for family in ("tcp", "tcp6") for row in Path(f"/proc/{pid}/net/{family}").read_text().splitlines()[1:]]
     return [row[1] for row in rows if row[9] in inodes]
 
 
@@ -372,7 +344,7 @@ def test_without_a_port_clients_come_by_the_socket_alone(tmp_path):
         refused = raw.call("CAROUSEL", "CREATE", node.address)
         assert refused == b"-ERR other nodes and clients cannot reach this node: start it with a port\r\n"
     said = harness.run_tool([harness.BIN_DIR / "cluster-admin", "--node", path, "cli", "GET", "k"])
-    assert said == "v\n" and f" is ready at {path}: " in node.log_tail()
+    assert said == 'v\n' and f" is ready at {path}: " in node.log_tail()
     node.stop()
     start()
     node.stop()
@@ -398,10 +370,7 @@ def test_without_a_port_there_must_be_a_socket_and_no_cluster(tmp_path):
 
 def test_where_a_server_listens_and_whether_it_logs_changes_while_it_runs(tmp_path):
     taken = harness.reference(tmp_path).start()
-    servers = [
-        harness.reference(tmp_path),
-        *(harness.carousel(tmp_path, shards=shards, appendonly=False) for shards in (1, 3)),
-    ]
+    servers = [harness.reference(tmp_path), *(harness.carousel(tmp_path, shards=shards, appendonly=False) for shards in (1, 3))]
     answers = []
     try:
         for server in servers:
@@ -474,9 +443,7 @@ def test_debug_is_for_those_who_may(redis_server):
         assert raw.call("DEBUG", "OBJECT", "k").startswith(b"-ERR DEBUG command not allowed.")
     with own_node("--enable-debug-command", "local") as node, harness.Raw(node.port) as raw:
         raw.call("SET", "k", "12")
-        assert re.match(
-            rb"\+Value at:0x\S+ refcount:1 encoding:int serializedlength:2 lru:\d+ ", raw.call("DEBUG", "OBJECT", "k")
-        )
+        assert re.match(rb"\+Value at:0x\S+ refcount:1 encoding:int serializedlength:2 lru:\d+ ", raw.call("DEBUG", "OBJECT", "k"))
         assert raw.call("DEBUG", "OBJECT", "none") == b"-ERR no such key\r\n"
         raw.call("CONFIG", "SET", "latency-monitor-threshold", 100)
         before = time.monotonic()
@@ -511,11 +478,7 @@ def test_fingerprints_of_values_are_those_of_redis(tmp_path):
         ["ZADD", "big zset", *(word for n in range(1_000) for word in (n, f"member {n}"))],
     ]
     with redis.start():
-        with (
-            own_node("--enable-debug-command", "yes") as node,
-            harness.Raw(node.port) as ours,
-            harness.Raw(redis.port) as theirs,
-        ):
+        with own_node("--enable-debug-command", "yes") as node, harness.Raw(node.port) as ours, harness.Raw(redis.port) as theirs:
             for command in values:
                 assert ours.call(*command) == theirs.call(*command)
             for key in [command[1] for command in values] + ["none"]:
@@ -525,9 +488,7 @@ def test_fingerprints_of_values_are_those_of_redis(tmp_path):
             several = ["DEBUG", "DIGEST-VALUE", *(f"{{tag}}{n}" for n in range(3))]
             assert ours.call("SET", "{tag}1", "v") == theirs.call("SET", "{tag}1", "v")
             assert ours.call(*several) == theirs.call(*several)
-            assert ours.call("DEBUG", "DIGEST-VALUE", *(command[1] for command in values)).startswith(
-                b"-ERR these keys are of several shards"
-            )
+            assert ours.call("DEBUG", "DIGEST-VALUE", *(command[1] for command in values)).startswith(b"-ERR these keys are of several shards")
             for wrong in (["DEBUG", "OBJECT"], ["DEBUG", "OBJECT", "a", "b"], ["DEBUG", "DIGEST-VALUE"]):
                 assert ours.call(*wrong).startswith(b"-ERR unknown subcommand or wrong number of arguments")
 
@@ -585,10 +546,7 @@ def spikes(raw):
 
 @pytest.mark.parametrize("appendfsync", ["everysec", "always"])
 def test_a_slow_disk_is_a_spike_of_its_own(appendfsync):
-    with (
-        own_node("--appendfsync", appendfsync, "--latency-monitor-threshold", 1) as node,
-        harness.Raw(node.port) as raw,
-    ):
+    with own_node("--appendfsync", appendfsync, "--latency-monitor-threshold", 1) as node, harness.Raw(node.port) as raw:
         large = b"x" * 50_000_000
 
         def is_noted():
@@ -604,30 +562,16 @@ def test_a_slow_disk_is_a_spike_of_its_own(appendfsync):
 
 @pytest.mark.parametrize("event", ["expire-cycle", "eviction-cycle"])
 def test_removing_keys_is_a_spike_of_its_own_where_it_is_held_up(event):
-    settings = [
-        "--latency-monitor-threshold",
-        1,
-        "--enable-debug-command",
-        "yes",
-        "--maxmemory-policy",
-        "allkeys-random",
-    ]
+    settings = ["--latency-monitor-threshold", 1, "--enable-debug-command", "yes", "--maxmemory-policy", "allkeys-random"]
     with own_node(*settings, shards=1) as node, harness.Raw(node.port) as raw:
 
         def is_noted():
             raw.call("DEBUG", "SET-ACTIVE-EXPIRE", 0)
             raw.call("CONFIG", "SET", "maxmemory", 0)
             keys = 50_000
-            raw.socket.sendall(
-                b"".join(
-                    harness.encode(["SET", f"k{n}", "v", "PX", 1 if event == "expire-cycle" else 10**9])
-                    for n in range(keys)
-                )
-            )
+            raw.socket.sendall(b"".join(harness.encode(["SET", f"k{n}", "v", "PX", 1 if event == "expire-cycle" else 10**9]) for n in range(keys)))
             assert {raw.reply() for _ in range(keys)} == {b"+OK\r\n"}
-            raw.call(
-                *(["DEBUG", "SET-ACTIVE-EXPIRE", 1] if event == "expire-cycle" else ["CONFIG", "SET", "maxmemory", 1])
-            )
+            raw.call(*(["DEBUG", "SET-ACTIVE-EXPIRE", 1] if event == "expire-cycle" else ["CONFIG", "SET", "maxmemory", 1]))
             # As a machine that is short of processors does it.
             for _ in range(50):
                 node.child.send_signal(signal.SIGSTOP)
@@ -639,9 +583,7 @@ def test_removing_keys_is_a_spike_of_its_own_where_it_is_held_up(event):
         harness.eventually("a step is held up", is_noted)
 
 
-@pytest.mark.parametrize(
-    "word", ["string", "integer", "double", "null", "array", "set", "map", "verbatim", "true", "false", "nosuch"]
-)
+@pytest.mark.parametrize("word", ["string", "integer", "double", "null", "array", "set", "map", "verbatim", "true", "false", "nosuch"])
 def test_debug_protocol_shows_all_types(word):
     with harness.Workspace() as path:
         reference = harness.reference(path)
@@ -664,9 +606,7 @@ def test_waitaof_waits_for_the_disk(appendfsync):
             raw.call("SET", f"k{n}", n)
         assert raw.call("WAITAOF", 1, 0, 10_000) == b"*2\r\n:1\r\n:0\r\n"
         # In one batch with a write.
-        raw.socket.sendall(
-            harness.encode(["SET", "k", 1]) + harness.encode(["WAITAOF", 1, 0, 0]) + harness.encode(["PING"])
-        )
+        raw.socket.sendall(harness.encode(["SET", "k", 1]) + harness.encode(["WAITAOF", 1, 0, 0]) + harness.encode(["PING"]))
         assert [raw.reply() for _ in range(3)] == [b"+OK\r\n", b"*2\r\n:1\r\n:0\r\n", b"+PONG\r\n"]
 
 

@@ -44,7 +44,8 @@ pub(super) struct Presences(BTreeMap<NodeId, Presence>);
 impl Presence {
     pub(crate) async fn of(view: &NodeView, shards: &[ShardSender]) -> Self {
         let is_recent = |at: &Duration| clock::now() < *at + STARTING_FOR;
-        let has_just_rejoined = view.cluster_stats.started_as_member() == Some(true)
+        // A node that is loading does not know yet whether it is a member.
+        let has_just_rejoined = view.cluster_stats.started_as_member() != Some(false)
             && view.health.rejoined_at.get().is_none_or(is_recent);
         let asked =
             shards.iter().map(|shard| tokio::time::timeout(SHARD_TIMEOUT, shard.ask(leads_standby_slot)));

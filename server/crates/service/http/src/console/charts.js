@@ -176,7 +176,7 @@ export function drawCharts(cluster) {
   drawMemory();
   drawRates("reads", { hits: "Hits", misses: "Misses" });
   drawRates("evictions", { evictions: "Keys" });
-  drawRates("errors", { errors: "Not MOVED, ASK, LOADING" });
+  drawRates("errors", { errors: "Failed requests" });
   drawHitRatio();
 }
 

@@ -37,7 +37,7 @@ def write_until_refused(node):
 
 @pytest.mark.parametrize("kind", KINDS)
 def test_a_crash_is_a_power_loss_only_if_the_volume_was_mounted_again(tmp_path, volume, kind):
-    node = healing.lone(tmp_path)
+    node = healing.lone(tmp_path, "--appendfsync", "everysec")
     disk = volume(node, kind)
     session = ask(node.start().port, "CO.OPEN", "lock", 600_000)
     node.kill()

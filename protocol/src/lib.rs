@@ -2,6 +2,7 @@
 //! messages of the operators' interface. Everything here is pure: no socket, file, clock or randomness.
 
 pub mod admin;
+pub mod advice;
 pub mod balance;
 pub mod command_table;
 pub mod databases;

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::health::{Advice, Severity, pages};
+use crate::advice::{Advice, Severity, pages};
 
 /// One note.
 #[derive(Clone, PartialEq, Eq, Debug)]

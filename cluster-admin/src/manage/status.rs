@@ -6,7 +6,8 @@ use anyhow::Result;
 use carousel_client::Address;
 use carousel_protocol::SlotId;
 use carousel_protocol::admin::{HealthReport, MovePace, NodeStatus, ReplicaLag, Status, StatusReport};
-use carousel_protocol::health::{Finding, Judgement, Severity};
+use carousel_protocol::advice::Severity;
+use carousel_protocol::health::{Finding, Judgement};
 use comfy_table::Table;
 
 use crate::connect::ask::Target;

@@ -1,8 +1,9 @@
 //! Turns the facts of a status into findings.
 
-use super::{Advice, Finding, Severity, pages};
+use super::Finding;
 use crate::SlotId;
 use crate::admin::{DownRange, HealthReport, NodeProblem, NodeStatus, Status};
+use crate::advice::{Advice, Severity, pages};
 use crate::databases::{DatabaseReport, named, numbers};
 use crate::note::NoteCode;
 

@@ -12,36 +12,8 @@ use std::cmp::Reverse;
 use serde::Serialize;
 
 use crate::admin::HealthReport;
+use crate::advice::{Advice, Severity};
 use crate::databases::{DatabaseReport, are_all_unsharded};
-
-/// How much a finding matters, from the least.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Severity {
-    /// A fact, or a risk that the operator may have chosen. The cluster is healthy.
-    Note,
-    /// A state that is intended, or that ends by itself.
-    Activity,
-    /// All nodes work, but something should be mended. `doctor` fails from here on.
-    Warning,
-    /// A node is down, behind or faulty. `status` fails from here on.
-    Fault,
-    /// Requests are refused.
-    Outage,
-}
-
-/// What to do about one kind of finding.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Advice {
-    /// How much it matters.
-    pub severity: Severity,
-    /// A few words for the headline.
-    pub summary: &'static str,
-    /// Whole sentences.
-    pub remedy: &'static str,
-    /// A page below `docs/`, perhaps with an anchor.
-    pub manual: &'static str,
-}
 
 /// One thing that the operator should know.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
@@ -99,34 +71,5 @@ impl Advice {
             manual: self.manual,
             summary: self.summary.into(),
         }
-    }
-}
-
-/// The pages of the manual to which findings refer.
-pub mod pages {
-    macro_rules! pages {
-        ($($name:ident = $page:literal;)*) => {
-            $(pub(crate) const $name: &str = $page;)*
-            /// All of them, for the test that they exist.
-            pub const ALL: &[&str] = &[$($name),*];
-        };
-    }
-
-    pages! {
-        ALARMS = "reference/alarms.md";
-        BAD_DISKS = "operate/failures.md#bad-disks";
-        BROKEN_LINKS = "operate/failures.md#broken-links";
-        CONSISTENCY = "develop/consistency.md";
-        CREATE = "operate/create.md";
-        LOST_VOTERS = "operate/failures.md#recover-from-lost-voters";
-        MEMORY = "operate/memory.md";
-        MODES = "start/choosing.md";
-        NODE_DOWN = "operate/failures.md#a-node-is-down";
-        RESIZE = "operate/resize.md";
-        RESTART = "operate/upgrade.md#restart";
-        SECURITY = "operate/security.md";
-        SIZING = "operate/sizing.md";
-        STANDBY = "operate/standby.md";
-        UPGRADE = "operate/upgrade.md";
     }
 }

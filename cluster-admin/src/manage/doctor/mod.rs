@@ -19,7 +19,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use carousel_protocol::admin::{DatabaseStatus, HealthReport, ReplicaMap};
-use carousel_protocol::health::{Judgement, Severity};
+use carousel_protocol::advice::Severity;
+use carousel_protocol::health::Judgement;
 use carousel_protocol::prefixes::Rule;
 
 use crate::connect::ask::Target;

@@ -103,7 +103,7 @@ fn leads_somewhere(page: &str, link: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use carousel_protocol::health::pages;
+    use carousel_protocol::advice::pages;
 
     use super::*;
 

@@ -28,6 +28,7 @@ def check_all(load, backups, target):
 
 
 @pytest.mark.parametrize("count", BACKUPS)
+@pytest.mark.long
 def test_backups_have_the_exact_total_through_a_kill_and_a_rebalance(tmp_path, count):
     source, backups = harness.Cluster(tmp_path, lease_ms=harness.SHORT_LEASE_MS, proxy=True).create(3), []
     first = source.nodes[0]

@@ -103,6 +103,7 @@ def test_an_outage_of_the_bucket_shows_in_the_age_and_loses_nothing(tmp_path, se
     load.check(source, during - 2, during)
 
 
+@pytest.mark.long
 def test_a_killed_backup_or_archive_leaves_nothing_that_only_looks_complete(tmp_path, server):
     source, target = moments.lone(tmp_path, shards=3), moments.lone(tmp_path)
     proxy(source).mset({f"key{number}": random.randbytes(100_000) for number in range(100)})

@@ -43,6 +43,7 @@ def fragment(node, sizes, mib):
         assert not send(node, deletes, size)
 
 
+@pytest.mark.long
 def test_primaries_and_replicas_defragment_once_that_is_turned_on():
     with limited(3, 0, "noeviction", "--activedefrag", "no") as nodes:
         healing.form(nodes)
@@ -60,6 +61,7 @@ def test_primaries_and_replicas_defragment_once_that_is_turned_on():
         assert_equal_copies(nodes)
 
 
+@pytest.mark.long
 def test_drifting_sizes_keep_the_promise_also_while_loading():
     with limited(1, 80, "noeviction", "--auto-aof-rewrite-percentage", "0") as (node,), peaks([node]) as highest:
         fragment(node.start(), [1100, 1700, 2200, 3500], 40)
@@ -123,6 +125,7 @@ def test_one_database_takes_the_memory_of_an_idle_one(policy):
 @pytest.mark.parametrize(
     "has_log", [pytest.param(True, marks=pytest.mark.long), False], ids=["from the log", "by a transfer"]
 )
+@pytest.mark.long
 def test_a_big_slot_catches_up_without_a_second_copy(has_log):
     # Each value takes 16 KiB, so two copies alone would reach the bound.
     keys, size, bound = 6_400, 16_000, promised_bytes(128 * MIB, SHARDS)
@@ -185,6 +188,7 @@ def test_nothing_is_evicted_for_stale_copies(emptied, filled):
 
 
 @pytest.mark.plain
+@pytest.mark.long
 def test_a_node_that_returns_with_a_lower_limit_costs_only_the_difference():
     with limited(3, 64, "allkeys-lru") as nodes:
         first, _, away = healing.form(nodes, "--unsharded")

@@ -112,6 +112,7 @@ def test_the_estimate_promises_nothing_for_random_values(tmp_path):
     ],
     ids=["hashes", "documents"],
 )
+@pytest.mark.long
 def test_a_full_node_survives_a_change_of_every_key_and_a_restart(tmp_path, store, change):
     node = harness.carousel(tmp_path, shards=3, settings=["--maxmemory", MAXMEMORY, "--compress-values", "yes"]).start()
     numbers = fill_up(node, store)

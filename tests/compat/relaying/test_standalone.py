@@ -134,6 +134,7 @@ def test_sentinels_name_the_client_port(trio):
     assert sentinel.master_for("mymaster").mset({"a": 1, "b": 2})
 
 
+@pytest.mark.long
 def test_cluster_admin_works_through_the_client_port(trio, tmp_path):
     node, origin = trio.nodes[1], importing.source(tmp_path).start()
     importing.fill(origin, 500)

@@ -80,6 +80,7 @@ def test_a_full_member_leads_no_slots_until_it_has_space(tmp_path, small_disk, o
     assert healing.metric(full, 'carousel_problem{kind="disk-full"}') == 0
 
 
+@pytest.mark.long
 def test_a_member_with_more_data_than_fits_recovers_once_keys_are_deleted(tmp_path, small_disk):
     *others, full = nodes = prepare(tmp_path)
     small_disk(full)

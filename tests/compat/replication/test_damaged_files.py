@@ -280,6 +280,7 @@ def test_members_without_a_log_remember_their_damage_across_restarts(tmp_path):
         healing.kill(nodes)
 
 
+@pytest.mark.long
 def test_an_operator_can_cut_damaged_logs_instead_of_giving_them_up(tmp_path, rng):
     nodes = form(prepare(tmp_path))
     populate(nodes)

@@ -34,6 +34,7 @@ def scatter(cluster):
         cluster.admin("migrate", "--slots", ranges, "--to", node.address, "--wait")
 
 
+@pytest.mark.long
 def test_several_nodes_join_in_one_plan_and_single_changes_keep_one_set_per_node(tmp_path, stop_servers):
     cluster = harness.Cluster(tmp_path, shards=3).create(3)
     *several, single = spare_nodes(cluster, 6)

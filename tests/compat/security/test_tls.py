@@ -127,6 +127,7 @@ def certificates(workspace):
     return Certificates(workspace)
 
 
+@pytest.mark.long
 def test_stock_clients_with_a_user_go_through_a_rebalance_and_a_failover(workspace, certificates):
     with Nodes(workspace, certificates) as cluster, ExitStack() as stack:
         cluster.create(3)

@@ -146,6 +146,7 @@ def test_flushdb_empties_a_mixed_database(tmp_path):
     assert ask(node.port, "DBSIZE") == 0
 
 
+@pytest.mark.long
 def test_a_command_fails_without_progress_and_the_change_goes_on_after_a_restart(tmp_path, monkeypatch):
     # A release build ignores this, and waits for 60 s.
     monkeypatch.setenv("CAROUSEL_PLANTED_STALL_SECONDS", "5")
@@ -238,6 +239,7 @@ def test_a_script_of_another_database_waits_for_the_pauses(tmp_path):
     assert counts == list(range(1, len(counts) + 1))
 
 
+@pytest.mark.long
 def test_a_backup_an_archive_and_a_standby_take_a_mixed_database(tmp_path):
     source = standalone(tmp_path, 1).nodes[0]
     standby = harness.Cluster(tmp_path, proxy=True).create(1, "--standalone").nodes[0]

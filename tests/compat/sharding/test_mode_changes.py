@@ -184,6 +184,7 @@ def test_a_change_needs_memory_for_its_largest_hash_tag_and_all_nodes(tmp_path):
     assert write(node, 1, [["INCR", "key"], ["SELECT", 0], ["DBSIZE"]]) == [2, "OK", 2_500]
 
 
+@pytest.mark.long
 def test_an_archive_and_a_standby_stay_exact_and_a_feed_says_why_it_stops(tmp_path):
     source, standby = (harness.Cluster(tmp_path, proxy=True).create(count).nodes[0] for count in (2, 1))
     archive, cursor, target = tmp_path / "archive", tmp_path / "cursor", moments.lone(tmp_path)

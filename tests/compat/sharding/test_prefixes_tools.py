@@ -47,6 +47,7 @@ def test_a_backup_restores_into_each_mode_and_can_bring_its_rule(tmp_path):
     assert_whole(unsharded)
 
 
+@pytest.mark.long
 def test_an_archive_a_standby_and_a_bridge_follow_changes_of_rule(tmp_path):
     source, standby = standalone(tmp_path, 2).nodes[0], empty(tmp_path, "--standalone")
     archive, replica = tmp_path / "archive", importing.source(tmp_path).start()

@@ -39,6 +39,7 @@ def mixed(directory, cluster):
 
 
 @MODES
+@pytest.mark.long
 def test_a_restore_and_an_import_replace_the_keys_of_a_mixed_database(tmp_path, mode):
     cluster = filled(tmp_path, mode)
     backup, source = tmp_path / "backup", importing.source(tmp_path).start()

@@ -122,7 +122,10 @@ fn show_judgement(judgement: &Judgement, brief: Option<&Brief<'_>>) -> Vec<Strin
         format!("{label}{}\n  {}", finding.text, advice(finding))
     };
     let entries: Vec<_> = judgement.findings.iter().map(entry).collect();
-    let mut lines = brief.map_or_else(|| entries.clone(), |brief| brief.shorten(&entries));
+    let mut lines = match brief {
+        Some(brief) => brief.shorten(&entries),
+        None => entries,
+    };
     lines.push(format!("health: {}", judgement.summary));
     lines
 }
@@ -438,7 +441,7 @@ mod tests {
         ] {
             assert!(text.contains(part), "{part}: {text}");
         }
-        assert!(text.lines().count() < 40 && !text.contains("h:20"), "{text}");
+        assert!(text.lines().count() < 35 && !text.contains("h:20"), "{text}");
     }
 
     #[test]

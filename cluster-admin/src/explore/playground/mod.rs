@@ -24,8 +24,7 @@ use tokio::time::Instant;
 
 use crate::connect::ask::Target;
 use crate::manage::membership;
-use crate::manage::membership::CreateArgs;
-use crate::manage::membership::{SHARDED_MODE, STANDALONE_MODE};
+use crate::manage::membership::{CreateArgs, SHARDED_MODE, STANDALONE_MODE};
 use crate::{Verdict, human, note, say};
 use node::{Death, Launch, Node, Stop};
 use registry::{Answer, Record, Registry, Request};

@@ -1,9 +1,11 @@
 """`carousel_request_duration_seconds` and the console's history count what a client waits for, at its node."""
 
 import json
+import socket
 import time
 from contextlib import ExitStack
 from dataclasses import dataclass
+from pathlib import Path
 
 import pytest
 
@@ -19,6 +21,8 @@ HISTOGRAM = "carousel_request_duration_seconds"
 WAIT_SECONDS = 0.3
 #: How long a client does not read.
 PAUSE_SECONDS = 1.5
+#: A reply of this size does not fit into a socket: it is twice the largest send buffer.
+OVERSIZED_BYTES = 2 * int(Path("/proc/sys/net/ipv4/tcp_wmem").read_text().split()[-1])
 
 
 @dataclass(frozen=True)
@@ -151,27 +155,21 @@ def test_nothing_is_counted_without_latency_tracking():
         assert latency(node) == Latency(requests=0, seconds=0, slow=0)
 
 
-def pause_at_full_socket(node, client):
-    """Returns after a pause in which the node has completed no request, so none was still waiting for a slow link."""
-    eventually("the first reply arrives", client.has_input)
-
-    def stands_still():
-        before = latency(node).requests
-        time.sleep(PAUSE_SECONDS)
-        return latency(node).requests == before
-
-    eventually("the replies fill the socket", stands_still)
-
-
+@pytest.mark.remote_reads
 def test_the_time_for_which_a_client_does_not_read_is_left_out(node):
+    def output_bytes():
+        return scrape(node)["redis_net_output_bytes_total"]
+
     with Client(node.port) as client:
-        assert client.call("SET", "large", "x" * 500_000) == "OK"
-        before = latency(node)
+        client.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 17)
+        assert client.call("SETRANGE", "large", OVERSIZED_BYTES - 1, "x") == OVERSIZED_BYTES
+        before, output_before = latency(node), output_bytes()
         began = time.monotonic()
-        client.send(*[["GET", "large"]] * 40)
-        pause_at_full_socket(node, client)
-        assert len(client.replies(40)) == 40
-        without_pause = time.monotonic() - began - PAUSE_SECONDS
+        client.send(["GET", "large"], ["GET", "large"])
+        # This write cannot end before the client reads, so no wait for another node falls into the pause.
+        eventually("the node writes the first reply", lambda: output_bytes() - output_before > OVERSIZED_BYTES)
+        time.sleep(PAUSE_SECONDS)
+        assert len(client.replies(2)) == 2
         counted = latency(node) - before
-    # Some 20 requests were behind the full socket. With the pause, they alone would pass this bound on an idle machine.
-    assert counted.requests == 40 and counted.seconds < 40 * without_pause
+        without_pause = time.monotonic() - began - PAUSE_SECONDS
+    assert counted.requests == 2 and counted.seconds < 2 * without_pause

@@ -45,6 +45,7 @@ mod read_policy;
 mod replicas;
 mod request_numbers;
 mod router;
+mod sync;
 #[cfg(test)]
 mod tests;
 mod tls;

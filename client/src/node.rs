@@ -1,6 +1,6 @@
 //! One node as the client knows it: its connection pools and its health.
 
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use carousel_protocol::resp::Reply;
@@ -10,6 +10,7 @@ use crate::connection::session::{Selection, Session};
 use crate::latency::Latency;
 use crate::pool::Pool;
 use crate::read_policy::Candidate;
+use crate::sync::lock;
 use crate::waits::SharedWaits;
 use crate::{Address, Options};
 
@@ -144,8 +145,4 @@ impl Node {
             Err(_) => pool.discard(0, &connection),
         }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
 }

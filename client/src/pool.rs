@@ -1,10 +1,11 @@
 //! Connections to one node, made when first needed and again after they broke.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use tokio::sync::watch;
 
 use crate::connection::session::{OpenError, Selection, Session};
+use crate::sync::lock;
 use crate::{Address, ConnectOptions, Connection};
 
 /// A fixed number of places for connections to one node, all with the same settings.
@@ -93,10 +94,6 @@ impl Place {
     fn live(&self) -> Option<Connection> {
         self.connection.as_ref().filter(|connection| !connection.is_closed()).cloned()
     }
-}
-
-fn lock(place: &Mutex<Place>) -> MutexGuard<'_, Place> {
-    place.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -13,6 +13,15 @@ const UNKNOWN: u16 = u16::MAX;
 /// Nodes that one map may name; redirections beyond are not remembered, so that a mad server cannot fill memory.
 const NODES_MAX: usize = 16_384;
 
+/// What decides the node of a request.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Subject {
+    /// The slot that its keys hash to, if it has keys. In an unsharded database, the home takes its place.
+    Keys(Option<SlotId>),
+    /// A slot that it names by its number, whatever the database's mode is.
+    Slot(SlotId),
+}
+
 /// The slot map of one client.
 #[derive(Debug, Clone)]
 pub(crate) struct Router {
@@ -118,10 +127,10 @@ impl Router {
         self.single = false;
     }
 
-    /// The node to ask: the one known to serve `slot`; without a slot, or where nobody is known to serve it,
+    /// The node to ask: the one known to serve `subject`; without a slot, or where nobody is known to serve it,
     /// any node (`dice` chooses), which will redirect. `None` only where no node is known at all.
-    pub(crate) fn route(&self, slot: Option<SlotId>, dice: u64) -> Option<&Address> {
-        if let Some(primary) = self.primary(slot) {
+    pub(crate) fn route(&self, subject: Subject, dice: u64) -> Option<&Address> {
+        if let Some(primary) = self.primary(subject) {
             return Some(primary);
         }
         // At a shard's port, a command without keys would cover only that shard.
@@ -132,9 +141,13 @@ impl Router {
         Some(&nodes[(dice % nodes.len() as u64) as usize])
     }
 
-    /// The node known to serve the keys whose names hash to `slot`. In an unsharded database it serves all commands.
-    pub(crate) fn primary(&self, slot: Option<SlotId>) -> Option<&Address> {
-        let endpoint = self.nodes.get(usize::from(self.slots[self.home.or(slot)?.index()]))?;
+    /// The node known to serve `subject`.
+    pub(crate) fn primary(&self, subject: Subject) -> Option<&Address> {
+        let slot = match subject {
+            Subject::Keys(slot) => self.home.or(slot)?,
+            Subject::Slot(slot) => slot,
+        };
+        let endpoint = self.nodes.get(usize::from(self.slots[slot.index()]))?;
         // A shard's port does not serve unsharded databases.
         Some(if self.home.is_some() { self.node_of(endpoint) } else { endpoint })
     }
@@ -163,6 +176,7 @@ impl Router {
 
 #[cfg(test)]
 mod tests {
+    use super::Subject::Keys;
     use super::*;
 
     fn address(port: u16) -> Address {
@@ -184,9 +198,9 @@ mod tests {
         router.learn_shards([11, 12].map(|port| (address(port), address(10))).into());
         // This may be a shard too. The next map will tell.
         router.moved(slot(40), &address(31));
-        assert_eq!(router.route(Some(slot(16)), 0), Some(&address(12)));
+        assert_eq!(router.route(Keys(Some(slot(16))), 0), Some(&address(12)));
         assert_eq!(router.whole_nodes(), [address(10), address(20)]);
-        assert!((0..8).all(|dice| [10, 20].contains(&router.route(None, dice).unwrap().port())));
+        assert!((0..8).all(|dice| [10, 20].contains(&router.route(Keys(None), dice).unwrap().port())));
     }
 
     #[test]
@@ -196,7 +210,7 @@ mod tests {
         router.learn_shards([(address(11), address(10))].into());
         router.set_home(Some(slot(3)));
         for named in [None, Some(slot(3)), Some(slot(99))] {
-            assert!((0..4).all(|dice| router.route(named, dice) == Some(&address(10))));
+            assert!((0..4).all(|dice| router.route(Keys(named), dice) == Some(&address(10))));
         }
     }
 
@@ -204,8 +218,8 @@ mod tests {
     fn each_slot_goes_to_the_node_that_was_told() {
         let mut router = Router::new(vec![address(1)]);
         router.learn(&[range(0, 99, 1), range(100, 16383, 2)]);
-        assert_eq!(router.route(Some(slot(99)), 7), Some(&address(1)));
-        assert_eq!(router.route(Some(slot(100)), 7), Some(&address(2)));
+        assert_eq!(router.route(Keys(Some(slot(99))), 7), Some(&address(1)));
+        assert_eq!(router.route(Keys(Some(slot(100))), 7), Some(&address(2)));
     }
 
     #[test]
@@ -213,10 +227,10 @@ mod tests {
         let mut router = Router::new(vec![address(1)]);
         router.learn(&[range(0, 16383, 1)]);
         router.moved(slot(5), &address(9));
-        assert_eq!(router.route(Some(slot(5)), 0), Some(&address(9)));
-        assert_eq!(router.route(Some(slot(6)), 0), Some(&address(1)));
+        assert_eq!(router.route(Keys(Some(slot(5))), 0), Some(&address(9)));
+        assert_eq!(router.route(Keys(Some(slot(6))), 0), Some(&address(1)));
         router.learn(&[range(0, 16383, 2)]);
-        assert_eq!(router.route(Some(slot(5)), 0), Some(&address(2)));
+        assert_eq!(router.route(Keys(Some(slot(5))), 0), Some(&address(2)));
         assert_eq!(router.nodes(), [address(2)]);
     }
 
@@ -224,13 +238,13 @@ mod tests {
     fn a_slot_that_nobody_serves_is_asked_for_at_any_node() {
         let mut router = Router::new(vec![address(1), address(2), address(1)]);
         assert_eq!(router.nodes().len(), 2);
-        assert_eq!(router.route(Some(slot(5)), 0), Some(&address(1)));
-        assert_eq!(router.route(Some(slot(5)), 1), Some(&address(2)));
+        assert_eq!(router.route(Keys(Some(slot(5))), 0), Some(&address(1)));
+        assert_eq!(router.route(Keys(Some(slot(5))), 1), Some(&address(2)));
         router.learn(&[range(0, 4, 3), range(6, 16383, 4)]);
-        assert_eq!(router.route(Some(slot(5)), 1), Some(&address(4)));
-        assert_eq!(router.route(None, 2), Some(&address(3)));
+        assert_eq!(router.route(Keys(Some(slot(5))), 1), Some(&address(4)));
+        assert_eq!(router.route(Keys(None), 2), Some(&address(3)));
         router.learn(&[]);
-        assert_eq!(router.route(Some(slot(5)), 1), None);
+        assert_eq!(router.route(Keys(Some(slot(5))), 1), None);
     }
 
     #[test]
@@ -238,7 +252,7 @@ mod tests {
         let mut router = Router::new(vec![address(1)]);
         router.set_single(address(1));
         assert!(router.is_single());
-        assert_eq!(router.route(Some(slot(16383)), 3), Some(&address(1)));
+        assert_eq!(router.route(Keys(Some(slot(16383))), 3), Some(&address(1)));
         router.moved(slot(3), &address(2));
         assert!(!router.is_single());
     }

@@ -5,7 +5,7 @@
 
 use std::collections::HashMap;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use carousel_protocol::resp::Reply;
@@ -16,6 +16,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::Connection;
 use crate::pool::Pool;
+use crate::sync::lock;
 
 /// How long a poll blocks. A node that has gone silent is noticed when a poll overruns this.
 const POLL_TIME: Duration = Duration::from_secs(1);
@@ -205,8 +206,4 @@ fn parse_row(row: Reply) -> Option<(u64, Reply)> {
 /// Whether an error says that the user may not run the commands of shared waits.
 fn forbids_waits(error: &str) -> bool {
     error.starts_with("NOPERM") && ["'co.wait'", "'co.poll'"].iter().any(|name| error.contains(name))
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

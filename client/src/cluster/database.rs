@@ -9,6 +9,7 @@ use carousel_protocol::{Database, SlotId, key_slot};
 use super::{Call, ClusterClient};
 use crate::connection::session::{OpenError, Session};
 use crate::node::Node;
+use crate::router::Subject;
 use crate::{Address, ClientError};
 
 /// What a node says of the database's mode.
@@ -69,7 +70,7 @@ impl ClusterClient {
 
     /// Fails if a node refuses to select the database. A node that is down is left to the first call.
     pub(super) async fn check_database(&self) -> Result<(), ClientError> {
-        let Some(address) = self.state().router.route(None, 0).cloned() else { return Ok(()) };
+        let Some(address) = self.state().router.route(Subject::Keys(None), 0).cloned() else { return Ok(()) };
         match self.node(&address).pool(Session::Plain, &self.shared.options).get(0).await {
             Err(OpenError::Refused(text)) if !text.starts_with("BUSY") => {
                 Err(ClientError::Refused { address, text })

@@ -10,6 +10,7 @@ use carousel_protocol::resp::Reply;
 
 use super::{Call, ClusterClient, database};
 use crate::operation::Outcome;
+use crate::router::Subject;
 use crate::waits::Waited;
 use crate::{Address, ClientError, Intent, RequestError, RetryOptions};
 
@@ -38,7 +39,7 @@ impl ClusterClient {
         let options = &self.shared.options;
         let slot =
             self.state().layout.and_then(|layout| database::slot_by_rules(layout, args)).unwrap_or(slot);
-        let to = self.state().router.route(Some(slot), 0).cloned()?;
+        let to = self.state().router.route(Subject::Keys(Some(slot)), 0).cloned()?;
         let node = self.node(&to);
         let limit = time.saturating_add(options.retry.deadline);
         let waited =
@@ -71,7 +72,7 @@ impl ClusterClient {
             Lane::Blocking { time } => retry.deadline = retry.deadline.saturating_add(time),
         }
         // Boxed to keep the futures of the recipes small.
-        Box::pin(self.run_in(lane, &retry, intent, Some(slot), args)).await
+        Box::pin(self.run_in(lane, &retry, intent, Subject::Keys(Some(slot)), args)).await
     }
 
     /// One attempt of a call that may block for `time`. Dropping the future closes the connection, which ends the wait.
@@ -100,7 +101,7 @@ impl ClusterClient {
         let replaced = async {
             loop {
                 self.shared.refreshed.notified().await;
-                if !asking && self.primary(call.slot).is_some_and(|primary| primary != *to) {
+                if !asking && self.primary(call.subject).is_some_and(|primary| primary != *to) {
                     return Outcome::Unknown { why: "the slot has a new primary".to_owned() };
                 }
             }

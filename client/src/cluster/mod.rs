@@ -27,7 +27,7 @@ use crate::node::Node;
 use crate::operation::{Next, Operation, Outcome};
 use crate::read_policy::suits_replicas;
 use crate::replicas::Replicas;
-use crate::router::Router;
+use crate::router::{Router, Subject};
 use crate::{Address, ClientError, Intent, Options, ReadPolicy, RetryOptions};
 
 /// Asks the right node for each key and follows the cluster as it changes. Clones share everything.
@@ -86,7 +86,7 @@ struct Call<'a> {
     lane: Lane,
     retry: &'a RetryOptions,
     intent: Intent,
-    slot: Option<SlotId>,
+    subject: Subject,
     args: &'a [&'a [u8]],
     started: Instant,
     /// Differs between calls. Chooses connections and replicas.
@@ -294,7 +294,7 @@ impl ClusterClient {
 
     /// Those of [`Self::endpoints`] that take this client's writes: all, or the one node that is primary of its unsharded database.
     pub fn primaries(&self) -> Vec<Address> {
-        match self.primary(None) {
+        match self.primary(Subject::Keys(None)) {
             Some(primary) => vec![primary.with_access_of(&self.shared.seeds[0])],
             None => self.endpoints(),
         }
@@ -334,7 +334,15 @@ impl ClusterClient {
             // Boxed to keep the future of an ordinary call small.
             return Box::pin(self.write_once(slot, args)).await;
         }
-        self.run_in(Lane::Ordinary, &self.shared.options.retry, intent, slot, args).await
+        self.run_in(Lane::Ordinary, &self.shared.options.retry, intent, Subject::Keys(slot), args).await
+    }
+
+    /// Runs a read that names `slot` by its number, such as `CAROUSEL READSLOT`, at that slot's primary. Returns also who answered.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn read_at_slot(&self, slot: SlotId, args: &[&[u8]]) -> Result<(Address, Reply), ClientError> {
+        self.run_in(Lane::Primary, &self.shared.options.retry, Intent::Read, Subject::Slot(slot), args).await
     }
 
     async fn run_in(
@@ -342,12 +350,13 @@ impl ClusterClient {
         lane: Lane,
         retry: &RetryOptions,
         intent: Intent,
-        slot: Option<SlotId>,
+        subject: Subject,
         args: &[&[u8]],
     ) -> Result<(Address, Reply), ClientError> {
         let dice = self.shared.dice.fetch_add(1, Ordering::Relaxed);
-        let slot = self.state().layout.and_then(|layout| database::slot_by_rules(layout, args)).or(slot);
-        let call = Call { lane, retry, intent, slot, args, started: Instant::now(), dice };
+        let by_rules = self.state().layout.and_then(|layout| database::slot_by_rules(layout, args));
+        let subject = by_rules.map_or(subject, |slot| Subject::Keys(Some(slot)));
+        let call = Call { lane, retry, intent, subject, args, started: Instant::now(), dice };
         let mut operation = Operation::new(intent, retry, dice);
         let may_use_replicas = self.read_policy != ReadPolicy::Primary
             && lane == Lane::Ordinary
@@ -356,7 +365,7 @@ impl ClusterClient {
         self.refresh_if_old(call.started);
         'route: loop {
             // Boxed to keep the future of an ordinary call small.
-            if let (true, Some(slot)) = (may_use_replicas, slot)
+            if let (true, Subject::Keys(Some(slot))) = (may_use_replicas, subject)
                 && let Some(answer) = Box::pin(self.ask_copies(slot, &call)).await
             {
                 return match answer {
@@ -366,7 +375,7 @@ impl ClusterClient {
             }
             let (node, has_shards, is_relayed) = {
                 let state = self.state();
-                (state.router.route(slot, dice).cloned(), state.router.has_shards(), state.needs_relay())
+                (state.router.route(subject, dice).cloned(), state.router.has_shards(), state.needs_relay())
             };
             let mut next = operation.route(call.started.elapsed(), node.as_ref());
             let pause: Duration = loop {
@@ -391,7 +400,7 @@ impl ClusterClient {
                 };
                 self.note_outcome(&to, &next);
             };
-            self.pause_for_map(slot, pause).await;
+            self.pause_for_map(subject, pause).await;
         }
     }
 
@@ -416,9 +425,9 @@ impl ClusterClient {
         pool.get(0).await.map_err(crate::connection::session::OpenError::into_text)
     }
 
-    /// The slot's primary, if the map names one.
-    fn primary(&self, slot: Option<SlotId>) -> Option<Address> {
-        self.state().router.primary(slot).cloned()
+    /// The subject's primary, if the map names one.
+    fn primary(&self, subject: Subject) -> Option<Address> {
+        self.state().router.primary(subject).cloned()
     }
 
     /// The node that an endpoint belongs to.

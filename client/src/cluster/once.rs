@@ -15,6 +15,7 @@ use tokio::time::Instant;
 
 use super::{ClusterClient, Lane, unexpected};
 use crate::request_numbers::{RequestNumber, RequestNumbers};
+use crate::router::Subject;
 use crate::{Address, ClientError, Intent, RetryOptions};
 
 const TTL_MIN: Duration = Duration::from_secs(60);
@@ -60,7 +61,8 @@ impl ClusterClient {
         args: &[&[u8]],
     ) -> Result<(Address, Reply), ClientError> {
         let at_most_once = RetryOptions { retry_unknown_writes: false, ..self.shared.options.retry.clone() };
-        let send_plain = || self.run_in(Lane::Ordinary, &at_most_once, Intent::Write, slot, args);
+        let send_plain =
+            || self.run_in(Lane::Ordinary, &at_most_once, Intent::Write, Subject::Keys(slot), args);
         let Some((key, flags)) = batchable(args) else { return send_plain().await };
         let started = Instant::now();
         let count = args.len().to_string();
@@ -125,7 +127,7 @@ impl ClusterClient {
             attempts += 1;
             // `Refused` means that no attempt can have been executed, so a new number is safe. A refusal that
             // follows an attempt of unknown outcome arrives as `OutcomeUnknown`.
-            match self.run_in(Lane::Primary, &repeat, Intent::Write, Some(slot), &args).await {
+            match self.run_in(Lane::Primary, &repeat, Intent::Write, Subject::Keys(Some(slot)), &args).await {
                 Err(error) if error.kind() == "NOSESSION" => {
                     current.lock().await.take_if(|current| current.id == session.id);
                     last = error.to_string();

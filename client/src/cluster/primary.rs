@@ -46,7 +46,7 @@ impl ClusterClient {
             // because giving up makes its outcome unknown.
             let may_leave =
                 stage == Stage::Connect || operation.may_repeat() || silent >= retry.attempt_timeout;
-            let is_replaced = || self.primary(call.slot).is_some_and(|primary| primary != *to);
+            let is_replaced = || self.primary(call.subject).is_some_and(|primary| primary != *to);
             if may_leave && is_replaced() { Duration::ZERO } else { left.min(RECHECK_PAUSE) }
         };
         let outcome = match self.open(&node, session, call, &patience).await {

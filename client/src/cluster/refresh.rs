@@ -7,7 +7,6 @@ use std::sync::MutexGuard;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use carousel_protocol::SlotId;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
@@ -16,6 +15,7 @@ use super::{ClusterClient, State};
 use crate::connection::session::Session;
 use crate::node::Node;
 use crate::replicas::Replicas;
+use crate::router::Subject;
 use crate::topology::{ShardEndpoints, parse_with_shards};
 use crate::{Address, ClientError, SlotRange};
 
@@ -118,13 +118,13 @@ impl ClusterClient {
         }
     }
 
-    /// Waits for `pause`, or until a refresh gives `slot` a different primary.
-    pub(super) async fn pause_for_map(&self, slot: Option<SlotId>, pause: Duration) {
-        let before = self.primary(slot);
+    /// Waits for `pause`, or until a refresh gives `subject` a different primary.
+    pub(super) async fn pause_for_map(&self, subject: Subject, pause: Duration) {
+        let before = self.primary(subject);
         let changed = async {
             loop {
                 let refreshed = self.shared.refreshed.notified();
-                if self.primary(slot) != before {
+                if self.primary(subject) != before {
                     return;
                 }
                 refreshed.await;

@@ -13,6 +13,7 @@ use super::{Call, ClusterClient};
 use crate::connection::session::{OpenError, Session};
 use crate::node::Node;
 use crate::operation::Outcome;
+use crate::router::Subject;
 use crate::{Address, ReadPolicy};
 
 /// Added to the measured latency of a copy that declines a read, which then costs a second request.
@@ -68,7 +69,7 @@ impl ClusterClient {
         let addresses: Vec<Address> = {
             let state = self.state();
             let slot = state.router.home().unwrap_or(slot);
-            let primary = state.router.primary(Some(slot))?;
+            let primary = state.router.primary(Subject::Slot(slot))?;
             let replicas =
                 state.replicas.of(slot).iter().filter(|replica| *replica != state.router.node_of(primary));
             std::iter::once(primary).chain(replicas).cloned().collect()

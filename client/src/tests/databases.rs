@@ -45,6 +45,15 @@ async fn a_write_reaches_the_primary_of_an_unsharded_database_with_its_settings(
 }
 
 #[tokio::test]
+async fn a_read_of_a_slot_goes_to_the_primary_of_that_slot_and_not_of_the_home() {
+    let [other, of_home] = standalone(layout_of(Database::MAIN.with_home(SlotId::new(7)))).await;
+    let client = client_of(&other, quick()).await;
+    let slot = SlotId::new(8).unwrap();
+    client.read_at_slot(slot, &[b"CAROUSEL", b"READSLOT", b"8"]).await.unwrap();
+    assert_eq!([&other, &of_home].map(|node| node.count("CAROUSEL READSLOT 8")), [1, 0]);
+}
+
+#[tokio::test]
 async fn the_rule_chooses_the_node_in_a_partly_sharded_database() {
     let rules = Rules::of(&Rule::Only(vec!["cache:".into()]));
     let layout = layout_of(Database::MAIN.with_rules(SlotId::new(7).unwrap(), 0, rules));

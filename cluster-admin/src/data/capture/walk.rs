@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow};
-use carousel_client::{ClientError, ClusterClient, Intent, Options, Reply, RetryOptions};
+use carousel_client::{ClientError, ClusterClient, Options, Reply, RetryOptions};
 use carousel_protocol::{Epoch, Position, Seq, SlotId};
 use tokio::time::Instant;
 
@@ -107,8 +107,7 @@ impl Walker {
         let (slot_text, cursor) = (slot.to_string(), cursor.to_string());
         let args = [b"CAROUSEL", &b"READSLOT"[..], slot_text.as_bytes(), cursor.as_bytes(), b"POSITION"];
         let requested = Instant::now();
-        let answer =
-            self.client.run(Intent::Read, Some(slot), &args[..4 + usize::from(self.wants_positions)]).await;
+        let answer = self.client.read_at_slot(slot, &args[..4 + usize::from(self.wants_positions)]).await;
         let (node, reply) = answer.map_err(explain).with_context(|| format!("cannot read slot {slot}"))?;
         if matches!(reply, Reply::Null) {
             return Ok(None);
@@ -122,8 +121,8 @@ impl Walker {
 
     /// A number that differs after a database has changed its mode.
     pub(super) async fn layout_version(&self) -> Result<i64> {
-        let answer =
-            self.client.run(Intent::Read, SlotId::new(0), &[b"CAROUSEL", b"READSLOT", b"0", b"LAYOUT"]).await;
+        let slot = SlotId::new(0).expect("the first slot");
+        let answer = self.client.read_at_slot(slot, &[b"CAROUSEL", b"READSLOT", b"0", b"LAYOUT"]).await;
         let (node, reply) = answer.map_err(explain).context("cannot read slot 0")?;
         reply
             .as_integer()

@@ -14,7 +14,7 @@ pub struct DatabaseReport {
     /// Which keys are spread, if it is partly sharded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rule: Option<Rule>,
-    /// It has keys, or has had requests lately.
+    /// Whether the database has keys, or has had requests lately.
     pub is_used: bool,
     /// `down`, `partly-down`, `changing-mode`, `moving`, `lacks-a-copy` or `served`. Later versions may add values.
     pub state: String,

@@ -154,7 +154,7 @@ pub(crate) struct Footprint {
     pub(crate) writes: bool,
     /// It may give elements to clients that are blocked in a move.
     pub(crate) fills: bool,
-    /// It counts or lists the keys of all slots that are led here.
+    /// Whether the request counts or lists the keys of all slots that are led here.
     pub(crate) lists: bool,
     pub(super) has_scripts: bool,
     /// Its script adds no slots, so it needs no script lock.

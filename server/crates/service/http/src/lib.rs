@@ -49,8 +49,7 @@ const SECURITY_HEADERS: [(&str, &str); 5] = [
 /// # Errors
 /// One line for the operator.
 pub fn listen(settings: &Settings) -> Result<Vec<TcpListener>, String> {
-    let on_admin_bind = Settings { bind: settings.admin_bind.clone(), ..settings.clone() };
-    carousel_control::accept::listen(&on_admin_bind, settings.admin_port, "--admin-port")
+    carousel_control::accept::listen(&settings.for_admin_port(), settings.admin_port, "--admin-port")
         .map_err(|error| error.replace("--bind", "--admin-bind"))
 }
 

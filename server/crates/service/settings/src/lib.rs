@@ -375,6 +375,11 @@ impl Settings {
         self.bind.iter().map(|text| listen_address(text).expect("checked when it was set")).collect()
     }
 
+    /// These settings as the admin port listens by them: with `admin-bind` in the place of `bind`.
+    pub fn for_admin_port(&self) -> Self {
+        Self { bind: self.admin_bind.clone(), ..self.clone() }
+    }
+
     /// Port that other nodes connect to, unless it is set the client port + 10000, or - 10000 where that is none; 0 where they cannot.
     pub fn peer_port(&self) -> u16 {
         let client_port = self.client_port();

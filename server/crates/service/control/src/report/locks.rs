@@ -135,13 +135,7 @@ impl Control {
         let unlisted = (0..SlotId::COUNT).filter_map(SlotId::new).filter(|slot| !led.contains(slot));
         let primaries: BTreeSet<_> =
             unlisted.map(|slot| map.state.primary_of(slot).unwrap_or(self.me)).collect();
-        for node in primaries {
-            page.missing.push(if node == self.me {
-                self.view.own_address()
-            } else {
-                map.state.address_of(node)
-            });
-        }
+        page.missing.extend(primaries.into_iter().map(|node| self.address_of(node)));
         if let Some(account) = self.view.limits_of(Some(request.user)) {
             all.locks.retain(|Found { name, lock, .. }| {
                 Database::new(lock.database).is_some_and(|database| account.user.may_read(database, name))

@@ -34,7 +34,7 @@ pub struct Presence {
 struct Console {
     port: u16,
     is_tls: bool,
-    /// It listens only on loopback.
+    /// Whether the admin port listens only on loopback.
     is_local: bool,
 }
 
@@ -65,9 +65,8 @@ fn leads_standby_slot(core: &mut Shard) -> bool {
 
 impl Console {
     fn of(settings: &Settings) -> Option<Self> {
-        let on_admin_bind = Settings { bind: settings.admin_bind.clone(), ..settings.clone() };
-        let is_local =
-            on_admin_bind.listen_on().iter().all(|address| address.ip.to_canonical().is_loopback());
+        let addresses = settings.for_admin_port().listen_on();
+        let is_local = addresses.iter().all(|address| address.ip.to_canonical().is_loopback());
         (settings.admin_port != 0).then_some(Self {
             port: settings.admin_port,
             is_tls: settings.admin_tls,

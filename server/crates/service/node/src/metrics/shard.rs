@@ -249,7 +249,7 @@ metrics! {
         commands,
         /// Error replies.
         errors,
-        /// Those that are redirections or `LOADING`.
+        /// Error replies that are redirections or `LOADING`.
         deferrals,
         /// Keys that were removed because their time had come.
         expired_keys,

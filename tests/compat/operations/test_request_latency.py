@@ -19,6 +19,8 @@ from ports import Client
 HISTOGRAM = "carousel_request_duration_seconds"
 #: How long a test keeps a request waiting.
 WAIT_SECONDS = 0.3
+#: How long a client waits for data.
+BLOCKED_SECONDS = 0.9
 #: How long a client does not read.
 PAUSE_SECONDS = 1.5
 #: A reply of this size does not fit into a socket: it is twice the largest send buffer.
@@ -137,14 +139,15 @@ def test_a_paused_request_is_counted_with_its_wait(node):
 def test_a_wait_for_data_is_left_out_also_for_the_request_behind_it(node, blocking, wake):
     with Client(node.port) as worker, Client(node.port) as producer:
         before = latency(node)
+        began = time.monotonic()
         worker.send(blocking, ["GET", "key"])
         eventually("the worker is blocked", lambda: scrape(node)["redis_blocked_clients"] == 1)
-        # A busy machine may delay the rest, but not by this much.
-        assert not worker.has_input(3 * WAIT_SECONDS)
+        assert not worker.has_input(BLOCKED_SECONDS)
         producer.call(*wake)
         assert worker.replies(2)[0]
     added = latency(node) - before
-    assert added.requests == 3 and added.seconds < 3 * WAIT_SECONDS, added
+    without_wait = time.monotonic() - began - BLOCKED_SECONDS
+    assert added.requests == 3 and added.seconds < 3 * without_wait, added
 
 
 def test_nothing_is_counted_without_latency_tracking():

@@ -30,7 +30,7 @@ pub(super) async fn check_distinct(destination: &Destination, source: &Source) -
         info_field(&info, field).is_some_and(|own| info_field(other, field) == Some(own))
     };
     let primaries = destination.on_each_primary(&[b"INFO", b"server"]).await?;
-    let members = destination.member_infos().await;
+    let members = destination.member_infos(b"server").await;
     let is_member = primaries.iter().chain(members.iter().flatten()).any(|member| agrees(member, "run_id"));
     // A cluster that was started from copies of the target's disks has its id too, so the id decides only in doubt.
     let is_in_doubt = members.is_empty() || members.iter().any(Result::is_err);

@@ -73,6 +73,14 @@ impl Batch {
         }
     }
 
+    /// Adds an `EVAL` of `script`, whose arguments are a request of `other`. The first argument of that request is its key.
+    pub(super) fn push_in_script(&mut self, script: &[u8], other: &Self, index: usize) {
+        let Request { slot, database, .. } = other.requests[index];
+        let request = arguments(other.encoded(index)).expect("the batch has encoded it");
+        let call = [b"EVAL", script, b"1", request[1]];
+        self.push_to_slot(database, slot, &[&call[..], &request].concat());
+    }
+
     /// The number of requests.
     pub fn len(&self) -> usize {
         self.requests.len()

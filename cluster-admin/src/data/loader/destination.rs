@@ -34,6 +34,8 @@ const REQUEST_BYTES_DEFAULT: usize = 512 << 20;
 pub struct Destination {
     shared: Arc<Shared>,
     patience: Duration,
+    /// See [`Self::overfilling`].
+    pub(super) may_overfill: bool,
 }
 
 struct Shared {
@@ -100,7 +102,7 @@ impl Destination {
             request_bytes_max,
             info,
         });
-        Ok(Self { shared, patience: PATIENCE })
+        Ok(Self { shared, patience: PATIENCE, may_overfill: false })
     }
 
     /// `INFO server`, as an application would have got it at the start.
@@ -112,6 +114,12 @@ impl Destination {
     #[must_use]
     pub fn with_patience(self, patience: Duration) -> Self {
         Self { patience, ..self }
+    }
+
+    /// The same target. A load may pass its memory limit by a small margin.
+    #[must_use]
+    pub fn overfilling(self) -> Self {
+        Self { may_overfill: true, ..self }
     }
 
     /// How many keys the primaries have evicted since they started.
@@ -256,11 +264,12 @@ impl Destination {
             && self.on_each_primary(&[b"CLIENT", b"FORWARD", b"ALL"]).await.is_ok()
     }
 
-    /// Each member's reply to `INFO server`, also of those that lead no slot. Empty on a lone node, and without [`Self::sources`].
-    pub async fn member_infos(&self) -> Vec<Result<Reply>> {
+    /// Each member's reply to `INFO` for a section, also of those that lead no slot. Empty on a lone node, and without [`Self::sources`].
+    pub async fn member_infos(&self, section: &[u8]) -> Vec<Result<Reply>> {
         let members = self.sources().await.unwrap_or_default().nodes;
         let nodes: Vec<Address> = members.keys().filter_map(|node| node.parse().ok()).collect();
-        join_all(nodes.iter().map(|node| self.call_once(node, &[b"INFO", b"server"]))).await
+        let request = [b"INFO", section];
+        join_all(nodes.iter().map(|node| self.call_once(node, &request))).await
     }
 
     /// Whether the target has only one node.

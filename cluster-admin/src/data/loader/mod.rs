@@ -7,6 +7,7 @@ mod batch;
 mod destination;
 mod indexes;
 mod keys;
+mod overfill;
 mod pieces;
 mod pipeline;
 mod replace;

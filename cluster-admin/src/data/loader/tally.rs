@@ -25,6 +25,9 @@ pub struct Tally {
     /// Keys that the target cannot hold.
     #[serde(rename = "keys_refused")]
     pub refused: u64,
+    /// Written keys that the target has taken only beyond its memory limit.
+    #[serde(skip)]
+    pub overfilled: u64,
     /// Function libraries that were loaded.
     pub libraries: u64,
     /// Bytes of the requests that wrote the keys.

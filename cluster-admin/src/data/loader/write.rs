@@ -7,6 +7,7 @@ use carousel_store::rdb;
 
 use super::batch::{Batch, Put, Value};
 use super::destination::Retry;
+use super::overfill::overfill;
 use super::pieces;
 use super::pipeline::{Outcome, Pipeline};
 use super::routes::Product;
@@ -52,6 +53,9 @@ impl Pipeline {
         let (whole, large): (Vec<_>, Vec<_>) = (0..batch.len()).partition(|index| self.fits(&batch, *index));
         let mut outcomes = vec![Outcome::Lost; batch.len()];
         let settled = self.settle(&batch, whole, &mut outcomes).await;
+        if settled.is_ok() && self.destination.may_overfill {
+            Box::pin(overfill(&self.destination, &batch, &mut outcomes)).await;
+        }
         let is_done = |index: &usize| outcomes[*index] != Outcome::Lost && outcomes[*index].error().is_none();
         let sizes = (0..batch.len()).filter(is_done).map(|index| batch.encoded(index).len() as u64);
         let (keys, bytes) = sizes.fold((0, 0), |(keys, bytes), size| (keys + 1, bytes + size));

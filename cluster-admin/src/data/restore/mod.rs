@@ -172,7 +172,7 @@ async fn restore(
     }
     // The quick checks come first, because reading a big backup takes minutes.
     let public = Manifest::read(place).map_err(nothing_written)?;
-    let destination = Destination::connect(target).await?;
+    let destination = Destination::connect(target).await?.overfilling();
     args.check_empty(&destination).await?;
     let Backup { manifest, data, coordination, revisions, users, last_database } =
         Backup::verify(place, public, identities).map_err(nothing_written)?;
@@ -281,6 +281,12 @@ async fn restore(
             .text(format!("NOT restored: {}, which the target refused", human::plural(tally.refused, "key")));
         tally.refusals.iter().take(REFUSALS_SHOWN).for_each(|refusal| format.text(format!("  {refusal}")));
     }
+    if tally.overfilled > 0 {
+        notes.push(format!(
+            "the target has reached its memory limit, and took {} beyond it. It may refuse writes until you raise maxmemory",
+            human::plural(tally.overfilled, "key")
+        ));
+    }
     let evicted = destination.evicted_keys().await?.saturating_sub(evicted_before);
     if evicted > 0 {
         format.progress(&format!(
@@ -324,7 +330,7 @@ async fn check_restorable(destination: &Destination, manifest: &Manifest, args: 
     if sets_modes
         && let Some(sources) = destination.sources().await
         && manifest.unsharded_databases.iter().any(|number| !sources.homes.contains_key(number))
-        && let Some(error) = destination.member_infos().await.into_iter().find_map(Result::err)
+        && let Some(error) = destination.member_infos(b"server").await.into_iter().find_map(Result::err)
     {
         return Err(nothing_written(
             error.context("--settings makes databases unsharded, which needs all nodes"),

@@ -1,8 +1,9 @@
 //! What a repository can restore: `backups` lists it, and `restore` chooses from it.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use anyhow::{Result, bail};
+use anyhow::{Result, bail, ensure};
 use clap::Args;
 use serde::Serialize;
 
@@ -57,7 +58,8 @@ pub enum Choice {
 }
 
 fn archive_of(repository: &Repository) -> Result<Option<Archive>> {
-    repository.archive().map_or(Ok(None), |place| Archive::of(&place, place.list()?))
+    let place = repository.place_of_archive();
+    Archive::of(&place, place.list()?)
 }
 
 /// `cluster-admin backups`.
@@ -127,13 +129,16 @@ impl Report {
 /// The latest state that is not after `to`, or the latest of all.
 ///
 /// # Errors
-/// There is none, or something that may be later cannot be read.
+/// There is none, several clusters have backups up to that time, or something that may be later cannot be read.
 pub fn choose(place: &Place, repository: &Repository, to: Option<u64>) -> Result<Choice> {
     let wanted_ms = to.unwrap_or(u64::MAX);
     let mut backup = Ok(None);
+    let mut last_of_source = BTreeMap::new();
     for Entry { name, manifest } in repository.entries() {
         match manifest {
             Ok(Some(manifest)) if manifest.time_ms() <= wanted_ms => {
+                let keys = human::plural(manifest.contents.keys, "key");
+                last_of_source.insert(manifest.source_id.clone(), format!("{name} with {keys}"));
                 backup = Ok(Some((manifest.time_ms(), name)))
             }
             // All further backups are later.
@@ -143,6 +148,12 @@ pub fn choose(place: &Place, repository: &Repository, to: Option<u64>) -> Result
         }
     }
     let backup = backup?;
+    // The newest may be of an empty cluster, whose timer has fired before the restore.
+    ensure!(
+        last_of_source.len() <= 1,
+        "{place} has backups of several clusters. Name one, or the folder {ARCHIVE}. The last of each cluster is: {}",
+        Vec::from_iter(last_of_source.into_values()).join(", ")
+    );
     if let Some(archive) = archive_of(repository)?
         && let Some(Span { from_ms, to_ms }) = archive.span()?
         && from_ms <= wanted_ms

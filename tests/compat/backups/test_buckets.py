@@ -153,7 +153,9 @@ def test_wrong_keys_and_places_fail_with_their_cause(tmp_path, server, monkeypat
     for place, changed, cause in [
         ("s3://missing/x", {}, "NoSuchBucket"),
         ("ftp://bucket/x", {}, "s3://, gs:// or az://"),
+        *[(url, {}, "s3://, gs:// or az://") for url in ("s3:/bucket/x", " s3://bucket/x", "s3+http://bucket/x")],
         ("s3://name:hunter2@bucket/x", {}, "environment variables"),
+        ("s3://name:hunter2/hunter2@bucket/x", {}, "environment variables"),
         (SHOP, {"AWS_SECRET_ACCESS_KEY": "hunter2"}, "SignatureDoesNotMatch"),
         (SHOP, {"AWS_ALLOW_HTTP": "false"}, "plain HTTP"),
         (SHOP, {"CAROUSEL_ENCRYPT_TO": "AGE-SECRET-KEY-hunter2"}, "public key of age"),

@@ -68,6 +68,39 @@ def test_restore_takes_the_latest_state_a_name_or_a_time_and_lists_flushes(tmp_p
     assert "nothing from before" in refusal(target, "restore", shop, "--replace", "--to", "1h ago")
 
 
+def test_latest_takes_an_archive_that_was_given_the_repository_itself(tmp_path):
+    node, target, shop = moments.lone(tmp_path), moments.lone(tmp_path), tmp_path / "shop"
+    with Program(tmp_path, node, "archive", shop) as program:
+        program.says("archiving to")
+        admin(node, "backup", shop, "--keep", "1d")
+        ask(node.port, "SET", "state", "archived")
+        written = time.time()
+        eventually("a later moment", lambda: moments.last_archived(node)["unix_ms"] > written * 1000)
+        program.stop()
+    admin(target, "restore", shop / "latest")
+    assert ask(target.port, "GET", "state") == "archived"
+
+
+def test_latest_is_neither_a_name_nor_the_backup_of_an_empty_successor(tmp_path):
+    node, successor, shop = moments.lone(tmp_path), moments.lone(tmp_path), tmp_path / "shop"
+    ask(node.port, "SET", "state", "real")
+    real = report(node, "backup", shop, "--keep", "1d")
+    assert "stands for its latest state" in refusal(node, "backup", shop / "latest")
+    admin(successor, "backup", shop, "--keep", "1d")
+    assert f"{name_of(real)} with 1 key" in refusal(node, "restore", shop / "latest", "--replace")
+    admin(successor, "restore", shop, "--to", f"{real['moment_ms'] / 1000 + 0.002:.3f}")
+    assert ask(node.port, "GET", "state") == ask(successor.port, "GET", "state") == "real"
+
+
+def test_an_encrypted_archive_does_not_go_on_without_encryption(tmp_path):
+    node, archive, key = moments.lone(tmp_path), tmp_path / "archive", tmp_path / "key"
+    with Program(tmp_path, node, "archive", archive, "--encrypt-to", buckets.new_key(key)) as program:
+        program.says("archiving to").stop()
+    assert "is encrypted" in refusal(node, "archive", archive)
+    said = refusal(node, "restore", "--check", archive, "--identity", "AGE-SECRET-KEY-1HUNTER2")
+    assert "name of a file" in said and "HUNTER2" not in said
+
+
 def test_a_wrong_key_or_a_changed_file_is_found_before_anything_is_deleted(tmp_path):
     node, backup, key, wrong = moments.lone(tmp_path), tmp_path / "backup", tmp_path / "key", tmp_path / "wrong"
     buckets.new_key(wrong)

@@ -69,6 +69,7 @@ pub async fn run(target: &Target, args: &BackupArgs) -> Result<Verdict> {
     let named = Place::of(&args.directory)?;
     let repository = args.keep.map(|_| Repository::for_adding(&named)).transpose()?;
     let place = repository.as_ref().map_or_else(|| named.clone(), Repository::new_place);
+    Repository::check_name(&place)?;
     check_unused(&place)?;
     let started_at_ms = unix_ms();
     let reader = Reader::connect(target, &args.snapshot).await?;

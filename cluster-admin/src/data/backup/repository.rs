@@ -13,6 +13,8 @@ use crate::data::storage::{Listing, Place, read_each};
 
 /// The folder of a repository's archive.
 pub const ARCHIVE: &str = "archive";
+/// In a repository, this name stands for its latest state.
+pub const LATEST: &str = "latest";
 /// A backup's name is its start, in UTC.
 const NAME_FORMAT: &str = "%Y-%m-%dT%H%M%SZ";
 /// An unfinished backup is deleted when none of its files has been written for this long.
@@ -55,14 +57,28 @@ impl Repository {
         Ok(Self::of(place, &listing))
     }
 
+    /// # Errors
+    /// A backup in this place would hide the latest state of a repository.
+    pub fn check_name(backup: &Place) -> Result<()> {
+        let Some(parent) = backup.strip_name(LATEST) else { return Ok(()) };
+        // A user who may write only this backup cannot list the others.
+        let listing = parent.list().unwrap_or_default();
+        if !Self::of(&parent, &listing).names.is_empty() {
+            bail!(
+                "{parent} is a repository, where `{LATEST}` stands for its latest state. Add a backup with --keep"
+            );
+        }
+        Ok(())
+    }
+
     /// Whether it has neither a backup nor an archive.
     pub fn is_empty(&self) -> bool {
         self.names.is_empty() && !self.has_archive
     }
 
-    /// Its archive, if it has one.
-    pub fn archive(&self) -> Option<Place> {
-        self.has_archive.then(|| self.place.join(ARCHIVE))
+    /// Where its archive is, if it has one. `archive` may also have been given the repository itself.
+    pub fn place_of_archive(&self) -> Place {
+        if self.has_archive { self.place.join(ARCHIVE) } else { self.place.clone() }
     }
 
     /// The place of a backup that begins now.

@@ -6,12 +6,9 @@ use anyhow::{Result, bail};
 
 use crate::data::archive::{Archive, Point};
 use crate::data::backup::manifest::{MANIFEST, Manifest};
-use crate::data::backup::repository::Repository;
+use crate::data::backup::repository::{LATEST, Repository};
 use crate::data::catalogue::{Choice, choose};
 use crate::data::storage::Place;
-
-/// In a repository, this name stands for its latest state.
-const LATEST: &str = "latest";
 
 /// What is to be restored or checked.
 pub(super) enum Source {

@@ -95,41 +95,44 @@ impl<T: Send + 'static> Pending<T> {
     }
 }
 
-fn store_of(root: &str, patience: Duration) -> object_store::Result<Option<Arc<dyn ObjectStore>>> {
+fn store_of(root: &str, patience: Duration) -> object_store::Result<Arc<dyn ObjectStore>> {
     let backoff = BackoffConfig { max_backoff: PAUSE_MAX, ..BackoffConfig::default() };
     let retry = RetryConfig { backoff, max_retries: usize::MAX, retry_timeout: patience };
     macro_rules! build {
         ($builder:ty) => {{
             let builder = <$builder>::from_env().with_url(root).with_retry(retry);
-            Some(Arc::new(
-                builder.with_http_connector(Connector).with_crypto_provider(Arc::new(OpenSsl)).build()?,
-            ))
+            Arc::new(builder.with_http_connector(Connector).with_crypto_provider(Arc::new(OpenSsl)).build()?)
         }};
     }
     Ok(match root.split(':').next() {
-        Some("s3") => build!(AmazonS3Builder),
         Some("gs") => build!(GoogleCloudStorageBuilder),
         Some("az") => build!(MicrosoftAzureBuilder),
-        _ => None,
+        _ => build!(AmazonS3Builder),
     })
 }
 
 impl Object {
     /// Fails soon if the server does not answer at all.
     pub(super) fn connect(url: &str) -> Result<Self> {
-        let (scheme, rest) = url.split_once("://").expect("it is a URL");
+        let Some((scheme @ ("s3" | "gs" | "az"), rest)) = url.split_once("://") else {
+            bail!(
+                "the URL of a bucket begins with s3://, gs:// or az://. For a folder of such a name, begin with ./"
+            );
+        };
         let (bucket, path) = rest.split_once('/').unwrap_or((rest, ""));
-        if bucket.contains('@') || path.contains('?') {
-            bail!("the URL of a bucket has only its name and a path. Give the keys in environment variables");
+        // A secret key may have a slash, so that only the colon before it is in `bucket`.
+        if bucket.contains(['@', ':']) || path.contains('?') {
+            bail!(
+                "the URL of a bucket has only its name and a path. Give the keys and the endpoint in environment variables"
+            );
         }
         let root = format!("{scheme}://{bucket}");
         let unusable = || format!("cannot use {url}");
         let path = Path::parse(path).with_context(unusable)?;
-        let with_patience =
-            |patience| match store_of(&root, patience).map_err(Failure::from).with_context(unusable)? {
-                Some(store) => Ok(Self { store, root: root.clone(), path: path.clone() }),
-                None => bail!("cannot use {url}: the URL of a bucket begins with s3://, gs:// or az://"),
-            };
+        let with_patience = |patience| {
+            let store = store_of(&root, patience).map_err(Failure::from).with_context(unusable)?;
+            anyhow::Ok(Self { store, root: root.clone(), path: path.clone() })
+        };
         let probe = with_patience(FIRST_PATIENCE)?.join("manifest.json");
         match probe.head().map_err(Failure::from) {
             Err(failure) if failure.may_pass => Err(failure).with_context(unusable),

@@ -65,11 +65,9 @@ pub enum Output {
     Remote(Upload),
 }
 
-/// Whether a path from the command line is a URL, of whatever scheme.
+/// Whether a path from the command line is a URL, of whatever scheme, or a mistyped one such as `s3:/bucket`.
 pub fn is_url(path: &Path) -> bool {
-    let is_scheme =
-        |scheme: &str| !scheme.is_empty() && scheme.bytes().all(|byte| byte.is_ascii_alphanumeric());
-    path.to_string_lossy().split_once("://").is_some_and(|(scheme, _)| is_scheme(scheme))
+    path.to_string_lossy().split_once('/').is_some_and(|(first, _)| first.ends_with(':'))
 }
 
 impl Place {

@@ -29,7 +29,7 @@ pub struct Recipients {
 #[derive(Debug, Args)]
 pub struct IdentityArgs {
     /// A file with the secret key for --encrypt-to, as age-keygen writes it
-    #[arg(long, value_name = "FILE", env = "CAROUSEL_IDENTITY")]
+    #[arg(long, value_name = "FILE", env = "CAROUSEL_IDENTITY", hide_env_values = true)]
     identity: Option<PathBuf>,
 }
 
@@ -101,6 +101,10 @@ impl IdentityArgs {
     /// The file cannot be read, or has no key.
     pub fn read(&self) -> Result<Identities> {
         let Some(path) = &self.identity else { return Ok(Identities::default()) };
+        ensure!(
+            !path.to_string_lossy().contains("AGE-SECRET-KEY-"),
+            "--identity and CAROUSEL_IDENTITY take the name of a file, not the secret key itself"
+        );
         let unreadable = || format!("cannot read the secret keys in {}", path.display());
         let text = carousel_protocol::text::decode(&std::fs::read(path).with_context(unreadable)?);
         let lines: Vec<_> = carousel_protocol::text::lines(&text).map(<[u8]>::trim_ascii).collect();

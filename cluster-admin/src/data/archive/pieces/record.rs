@@ -7,7 +7,7 @@ use std::fs::File;
 use std::sync::mpsc;
 use std::time::Duration;
 
-use anyhow::{Result, anyhow};
+use anyhow::{Result, anyhow, ensure};
 use carousel_client::feed::FeedError;
 use carousel_protocol::feed::{Positions, Sources};
 use futures::future::{LocalBoxFuture, OptionFuture};
@@ -172,7 +172,7 @@ impl<'a> Recorder<'a> {
     /// Continues the archive if its last piece allows that.
     ///
     /// # Errors
-    /// The archive is of another source, or it or the source cannot be read.
+    /// The archive is of another source or would lose its encryption, or it or the source cannot be read.
     pub async fn open(
         target: &Target,
         args: &'a ArchiveArgs,
@@ -184,6 +184,12 @@ impl<'a> Recorder<'a> {
         if !sources.continues(&source) {
             return Err(args.other_source(target));
         }
+        let is_encrypted = last.as_ref().is_some_and(|header| !header.recipients.is_empty());
+        ensure!(
+            args.recipients.encrypts() || !is_encrypted,
+            "{} is encrypted. Give --encrypt-to, or name a new directory for an archive without encryption",
+            index.place
+        );
         let last_ms = last.as_ref().map_or(0, Header::last_ms);
         let has_same_options = |header: &Header| {
             header.recipients == args.recipients.keys() && header.left_out == args.leave_out

@@ -32,6 +32,11 @@ def test_the_node_of_the_client_logs_who_changed_what_and_no_secret(tmp_path):
         client.call("CONFIG", "GET", "timeout")
         client.call("CONFIG", "SET", "timeout", "hunter2")
         client.call("CONFIG", "SET", "timeout", 1234)
+        client.call("CONFIG", "SET", "masterauth", "my", "hunter2", "phrase")
+        client.call("CONFIG", "SET", "requirepass hunter2", "")
+        client.call("ACL", "SETUSER", "cy on >hunter2")
+        client.call("ACL", "SETUSER", ">hunter2", "no-such-rule")
+        client.call("ACL", "DELUSER", *range(33))
         client.call("FUNCTION", "LOAD", LIBRARY)
         session = client.call("CO.OPEN", "lock", 10_000)
         client.call("CO.CLOSE", "lock", session, "AFTERTTL")
@@ -47,6 +52,11 @@ def test_the_node_of_the_client_logs_who_changed_what_and_no_secret(tmp_path):
         ("default", "ACL SETUSER bob", "OK"),
         ("bob", "CONFIG SET timeout", "ERR"),
         ("bob", "CONFIG SET timeout", "OK"),
+        ("bob", "CONFIG SET masterauth", "ERR"),
+        ("bob", "CONFIG SET", "ERR"),
+        ("bob", "ACL SETUSER", "ERR"),
+        ("bob", "ACL SETUSER", "ERR"),
+        ("bob", f"ACL DELUSER {' '.join(map(str, range(30)))} (and 3 more)", "OK"),
         ("bob", "FUNCTION LOAD", "OK"),
         ("bob", f"CO.CLOSE lock {session} AFTERTTL", "OK"),
         ("bob", "SWAPDB 0 1", "NOPERM"),

@@ -3,6 +3,7 @@
 use carousel_protocol::command_table::{CommandId, CommandSpec};
 use carousel_protocol::resp::Argv;
 use carousel_protocol::text::printable;
+use carousel_settings::{foreign, table};
 
 /// A line shows so many words of a command, and so many bytes of each.
 const WORDS_MAX: usize = 32;
@@ -19,7 +20,9 @@ pub fn may_be_audited(spec: &CommandSpec) -> bool {
 enum Shown {
     All,
     First(usize),
-    /// All before this index, and then the names of the pairs.
+    /// The command, its subcommand and the name of a user.
+    UserName,
+    /// All before this index, and then the names of the pairs, if they are those of settings.
     NamesFrom(usize),
 }
 
@@ -31,7 +34,7 @@ fn shown_of(spec: &CommandSpec, argv: Argv<'_>) -> Option<Shown> {
     Some(match spec.id {
         CommandId::FlushAll | CommandId::FlushDb | CommandId::SwapDb => Shown::All,
         CommandId::CoClose if is(3, "AFTERTTL") => Shown::All,
-        CommandId::Acl if is(1, "SETUSER") => Shown::First(3),
+        CommandId::Acl if is(1, "SETUSER") => Shown::UserName,
         CommandId::Acl if is(1, "DELUSER LOAD") => Shown::All,
         CommandId::Config if is(1, "SET") => Shown::NamesFrom(2),
         CommandId::Config if is(1, "REWRITE") => Shown::First(2),
@@ -61,14 +64,29 @@ pub fn command_text(spec: &CommandSpec, argv: Argv<'_>) -> Option<String> {
     let is_shown = |index: usize| match shown {
         Shown::All => true,
         Shown::First(count) => index < count,
-        // If the pairs are incomplete, a value may stand in the place of a name.
+        Shown::UserName => index < 2 || index == 2 && !may_have_password(argv.get(index)),
+        // In a mistyped command, a value may stand in the place of a name.
         Shown::NamesFrom(first) => {
-            index < first || (index - first).is_multiple_of(2) && (argv.len() - first).is_multiple_of(2)
+            index < first || (index - first).is_multiple_of(2) && is_setting(argv.get(index))
         }
     };
     let word = |index| printable(&argv.get(index)[..argv.get(index).len().min(WORD_BYTES_MAX)]);
-    let words: Vec<_> = (0..argv.len()).filter(|index| is_shown(*index)).take(WORDS_MAX).map(word).collect();
+    let mut indices = (0..argv.len()).filter(|index| is_shown(*index));
+    let mut words: Vec<_> = indices.by_ref().take(WORDS_MAX).map(word).collect();
+    let left_out = indices.count();
+    if left_out > 0 {
+        words.push(format!("(and {left_out} more)"));
+    }
     Some(words.join(" "))
+}
+
+/// Whether the word in the place of a user's name is a rule on passwords, or a whole line of rules.
+fn may_have_password(word: &[u8]) -> bool {
+    matches!(word.first(), Some(b'>' | b'<' | b'#' | b'!')) || word.contains(&b' ')
+}
+
+fn is_setting(word: &[u8]) -> bool {
+    str::from_utf8(word).is_ok_and(|name| table::find(name).is_some() || foreign::find(name).is_some())
 }
 
 /// `OK`, or the code of an error. The rest of an error may quote an argument.

@@ -160,6 +160,30 @@ def test_long_keys_that_differ_at_the_end_have_two_rows_that_show_the_end(browse
     look(browser, "long-keys")
 
 
+def test_a_name_turns_no_figure_around_and_the_empty_key_has_a_name(browser):
+    with standalone() as cluster, Client(cluster.nodes[0].port) as client:
+        client.pipeline(*[["SET", f"b\u202eabc:{number}", "x" * 2000] for number in range(60)])
+        show(browser, cluster.nodes[0])
+        browser.await_text("#prefixes code + .muted", "KiB")
+        runs_forward = """{
+            const text = document.querySelector('#prefixes code + .muted').firstChild;
+            const left = (index) => {
+                const range = new Range();
+                range.setStart(text, index);
+                range.setEnd(text, index + 1);
+                return range.getBoundingClientRect().left;
+            };
+            return left(1) < left(2);
+        }"""
+        assert browser.evaluate(f"(() => {runs_forward})()")
+
+        def names_empty_key():
+            client.pipeline(*[["GET", ""]] * 400)
+            return '""' in ["".join(text.split()) for text in browser.texts("#busiest-keys code")]
+
+        eventually("the empty key is listed", names_empty_key)
+
+
 def test_a_restart_gets_a_note_and_no_other_alarm(browser):
     with standalone() as cluster:
         own, restarted, _ = cluster.nodes

@@ -58,7 +58,7 @@ export function labelledRow(labels, cells) {
  * @param {string} name
  */
 export function keyName(name) {
-  const characters = [...name];
+  const characters = [...(name || '""')];
   const start = html("span", "", characters.slice(0, -END_CHARACTERS).join(""));
   const element = html("code", "key", start, html("span", "", characters.slice(-END_CHARACTERS).join("")));
   element.title = name;

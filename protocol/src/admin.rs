@@ -330,6 +330,9 @@ pub struct NodeProblem {
     /// What to do. Version 0.6.0 has that in `text`.
     #[serde(default)]
     pub remedy: String,
+    /// The id of a member that this node cannot reach, although other nodes do.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unreached: Option<String>,
 }
 
 impl HealthReport {

@@ -53,6 +53,7 @@ pub mod pages {
         NODE_DOWN = "operate/failures.md#a-node-is-down";
         RESIZE = "operate/resize.md";
         RESTART = "operate/upgrade.md#restart";
+        SCRIPTS = "develop/transactions.md#slow-scripts";
         SECURITY = "operate/security.md";
         SIZING = "operate/sizing.md";
         STANDBY = "operate/standby.md";

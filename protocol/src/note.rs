@@ -51,7 +51,7 @@ codes! {
     NoCluster = "no-cluster", Note, "Lone node", CREATE,
         "To keep its keys on several nodes, create a cluster with 'create'.";
     /// The node serves no data, for example because it was removed.
-    NodeRefusesData = "node-refuses-data", Warning, "This node serves no data", ALARMS,
+    NodeRefusesData = "node-refuses-data", Outage, "This node serves no data", ALARMS,
         "Send clients to another node, and read this node's log.";
     /// The cluster has one member.
     OneNode = "one-node", Note, "One node", RESIZE,
@@ -119,6 +119,12 @@ codes! {
     /// The cluster is a standby of another one.
     Standby = "standby", Activity, "Standby", STANDBY,
         "To let it take writes, run 'standby --promote'.";
+    /// A script has run for longer than `busy-reply-threshold`.
+    ScriptBusy = "script-busy", Outage, "A script blocks a node", SCRIPTS,
+        "Wait, or send SCRIPT KILL or FUNCTION KILL to that node.";
+    /// `CLIENT PAUSE` holds commands back.
+    Paused = "paused", Activity, "Paused", ALARMS,
+        "Wait for the end of the pause, or send CLIENT UNPAUSE.";
     /// A code of a later version.
     #[serde(other)]
     Other = "other", Note, "Note", ALARMS,

@@ -17,6 +17,12 @@ const SLOTS_DOWN: Advice = Advice {
              their data directories, or run 'failover --accept-data-loss'.",
     manual: pages::NODE_DOWN,
 };
+/// Other remedies for slots that are down, where `failover` would fail or do needless harm.
+const IF_MAP_OUTDATED: &str = "Ask another node first. This one has an outdated map, so they may be served.";
+const IF_NO_MAJORITY: &str = "Start the missing nodes with their data directories. If most voters are gone for good, begin with \
+                              'recover-config --accept-data-loss'.";
+const IF_NO_SPARE_COPY: &str = "Start the missing nodes with their data directories. A write needs every copy, so you can also \
+                                lower W with 'quorum --write-quorum'.";
 const LOST_CONFIG: Advice = Advice {
     severity: Severity::Outage,
     summary: "Configuration lost",
@@ -104,6 +110,10 @@ impl Facts<'_> {
             );
             return vec![LOST_CONFIG.finding("configuration-lost", text)];
         }
+        if self.has_note(NoteCode::NodeRefusesData) {
+            // Such a node is no member, so what it knows of a cluster is outdated.
+            return self.notes().filter(|note| note.code == NoteCode::NodeRefusesData.name()).collect();
+        }
         let mut all = self.outages();
         all.extend(self.nodes_down());
         if status.cluster_id.is_some() && status.config_leader.is_none() {
@@ -125,6 +135,10 @@ impl Facts<'_> {
 
     fn status(&self) -> &Status {
         &self.health.report.status
+    }
+
+    fn has_note(&self, code: NoteCode) -> bool {
+        self.health.note_codes.contains(&code)
     }
 
     /// What the cluster's nodes lead and hold, as the operator sees it.
@@ -166,12 +180,34 @@ impl Facts<'_> {
             true => counted(self.databases.iter().filter(|one| one.is_down()).count(), "database", " down"),
             false => counted(slots_down as usize, "slot", " down"),
         };
-        let finding = |text| Finding { summary: summary.clone(), ..SLOTS_DOWN.finding("slots-down", text) };
+        let advice = Advice { remedy: self.remedy_for_outage(), ..SLOTS_DOWN };
+        let finding = |text| Finding { summary: summary.clone(), ..advice.finding("slots-down", text) };
         lines.into_iter().map(finding).collect()
     }
 
+    fn remedy_for_outage(&self) -> &'static str {
+        let is_own_outdated_map = |problem: &NodeProblem| {
+            problem.kind == "map-outdated" && problem.node == self.status().answered_by
+        };
+        if self.has_note(NoteCode::NoMajority) {
+            IF_NO_MAJORITY
+        } else if self.health.problems.iter().any(is_own_outdated_map) {
+            IF_MAP_OUTDATED
+        } else if self.has_note(NoteCode::WriteNeedsEveryCopy) {
+            IF_NO_SPARE_COPY
+        } else {
+            SLOTS_DOWN.remedy
+        }
+    }
+
+    /// Whether a node runs, and only a link to it is broken.
+    fn is_reached_by_others(&self, node: &NodeStatus) -> bool {
+        self.health.problems.iter().any(|problem| problem.unreached.as_ref() == Some(&node.id))
+    }
+
     fn nodes_down(&self) -> Vec<Finding> {
-        let down: Vec<_> = self.status().nodes.iter().filter(|node| !node.reachable).collect();
+        let is_down = |node: &&NodeStatus| !node.reachable && !self.is_reached_by_others(node);
+        let down: Vec<_> = self.status().nodes.iter().filter(is_down).collect();
         let summary = counted(down.len(), "node", " down");
         down.into_iter().map(|node| Finding { summary: summary.clone(), ..self.node_down(node) }).collect()
     }
@@ -194,12 +230,13 @@ impl Facts<'_> {
     fn what_still_works(&self) -> &'static str {
         let status = self.status();
         if status.slots_served == 0
+            || self.has_note(NoteCode::ScriptBusy)
             || self.are_all_unsharded && self.databases.iter().all(DatabaseReport::is_down)
         {
             ""
         } else if !status.slots_down.is_empty() {
             " The keys that are not down are still served."
-        } else if self.health.note_codes.contains(&NoteCode::MemoryFull) {
+        } else if self.has_note(NoteCode::MemoryFull) || self.has_note(NoteCode::Standby) {
             " All keys can still be read."
         } else {
             " All keys can still be read and written, but another failure may end that."

@@ -1,7 +1,7 @@
 use serde_json::json;
 
 use super::*;
-use crate::admin::DownRange;
+use crate::admin::{DownRange, NodeProblem};
 use crate::note::NoteCode;
 
 fn healthy() -> HealthReport {
@@ -102,4 +102,52 @@ fn a_node_that_catches_up_a_missing_leader_and_a_failed_log_are_faults() {
         change(&mut health);
         assert_eq!(judge(&health).severity, Severity::Fault);
     }
+}
+
+fn problem(node: &str, kind: &str) -> NodeProblem {
+    NodeProblem { node: node.into(), kind: kind.into(), ..NodeProblem::default() }
+}
+
+#[test]
+fn a_forced_failover_is_advised_only_where_it_can_help() {
+    let remedy_after = |change: fn(&mut HealthReport)| {
+        let mut health = healthy();
+        take_down(&mut health, 0, 99);
+        change(&mut health);
+        judge(&health).findings.remove(0).remedy
+    };
+    assert!(remedy_after(|health| health.problems.push(problem("b", "map-outdated"))).contains("'failover"));
+    for (remedy, expected) in [
+        (remedy_after(|health| health.add_note(NoteCode::NoMajority.saying(""))), "'recover-config"),
+        (remedy_after(|health| health.add_note(NoteCode::WriteNeedsEveryCopy.saying(""))), "lower W"),
+        (remedy_after(|health| health.problems.push(problem("a", "map-outdated"))), "another node"),
+    ] {
+        assert!(remedy.contains(expected) && !remedy.contains("'failover"), "{remedy}");
+    }
+}
+
+#[test]
+fn a_node_that_others_reach_is_not_down() {
+    let mut health = healthy();
+    health.report.status.nodes[1].reachable = false;
+    health.problems.push(NodeProblem { unreached: Some("b".into()), ..problem("a", "link-broken") });
+    let [finding] = &judge(&health).findings[..] else { panic!("not one finding") };
+    assert_eq!((&*finding.code, finding.severity), ("link-broken", Severity::Fault));
+}
+
+#[test]
+fn a_standby_with_a_node_down_promises_no_writes() {
+    let mut health = healthy();
+    health.report.status.nodes[1].reachable = false;
+    health.add_note(NoteCode::Standby.saying(""));
+    assert!(judge(&health).findings[0].text.ends_with("All keys can still be read."));
+}
+
+#[test]
+fn a_node_that_refuses_data_says_nothing_of_the_cluster_that_it_has_left() {
+    let mut health = healthy();
+    health.report.status.config_leader = None;
+    health.add_note(NoteCode::NodeRefusesData.saying("removed"));
+    let [finding] = &judge(&health).findings[..] else { panic!("not one finding") };
+    assert_eq!((&*finding.text, finding.severity), ("removed", Severity::Outage));
 }

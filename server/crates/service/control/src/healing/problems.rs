@@ -175,6 +175,9 @@ impl Control {
             shown.kind = problem.kind().into();
             shown.text = format!("{}: {}.", self.address_of(node), problem.summary());
             shown.remedy = format!("{}.", remedy(problem, &state));
+            if let Problem::LinkBroken(other) = problem {
+                shown.unreached = Some(other.to_string());
+            }
             health.problems.push(shown);
         }
         let uncounted =

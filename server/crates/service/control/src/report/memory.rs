@@ -32,11 +32,10 @@ pub(super) struct FillingNode {
     bytes_max: u64,
 }
 
-/// Whether this node, which is nearly full, has nothing to evict. Under a `volatile` policy, it knows that only at its limit.
+/// Whether this node, which is nearly full, has nothing to evict. Under a policy that evicts, it knows that only at its limit.
 pub(crate) async fn is_exhausted_here(view: &NodeView, shards: &[ShardSender]) -> bool {
     match view.settings().maxmemory_policy.scope_and_order().0 {
         Scope::Nothing => true,
-        Scope::All => false,
         _ => {
             let asked = shards.iter().map(|shard| shard.ask(|core| core.memory.is_out_of_memory()));
             join_all(asked).await.contains(&Ok(true))

@@ -1,4 +1,4 @@
-//! What `status` needs to know of each node's process: its console, whether it has just started, and whether it is a standby.
+//! What `status` needs to know of each node's process: its console, whether it has just started, and whether it refuses or holds back commands.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -28,6 +28,8 @@ pub struct Presence {
     console: Option<Console>,
     is_starting: bool,
     is_standby: bool,
+    has_busy_script: bool,
+    is_paused: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
@@ -53,6 +55,8 @@ impl Presence {
             console: Console::of(&view.settings()),
             is_starting: has_just_rejoined || !view.map().registered,
             is_standby: join_all(asked).await.into_iter().flatten().flatten().any(|is_standby| is_standby),
+            has_busy_script: view.scripts.running.is_busy(),
+            is_paused: view.pause.is_asked(carousel_node::clock::now().unix_ms),
         }
     }
 }
@@ -115,9 +119,27 @@ impl Presences {
         state.members.keys().copied().filter(is_starting).collect()
     }
 
-    pub(super) fn standby_note(&self) -> Option<Note> {
-        let is_standby = self.0.values().any(|presence| presence.is_standby);
-        is_standby.then(|| NoteCode::Standby.saying("This cluster is a standby, so it refuses writes."))
+    /// The notes on nodes that refuse or hold back commands.
+    pub(super) fn notes(&self, address_of: impl Fn(NodeId) -> String) -> Vec<Note> {
+        let nodes_where = |applies: fn(&Presence) -> bool| {
+            let nodes = self.0.iter().filter(|(_, presence)| applies(presence));
+            let addresses: Vec<_> = nodes.map(|(node, _)| address_of(*node)).collect();
+            (!addresses.is_empty()).then(|| addresses.join(", "))
+        };
+        let mut notes = Vec::new();
+        if let Some(nodes) = nodes_where(|presence| presence.has_busy_script) {
+            let text = format!(
+                "A slow script is running on {nodes}. Commands get BUSY there, and relayed ones wait."
+            );
+            notes.push(NoteCode::ScriptBusy.saying(text));
+        }
+        if let Some(nodes) = nodes_where(|presence| presence.is_paused) {
+            notes.push(NoteCode::Paused.saying(format!("CLIENT PAUSE holds commands back on {nodes}.")));
+        }
+        if self.0.values().any(|presence| presence.is_standby) {
+            notes.push(NoteCode::Standby.saying("This cluster is a standby, so it refuses writes."));
+        }
+        notes
     }
 }
 

@@ -47,7 +47,7 @@ impl Control {
         );
         let Draft { mut health, mut notes, answering, filling } = draft;
         notes.extend(memory::notes(&state, &filling, figures.usage()));
-        notes.extend(presences.standby_note());
+        notes.extend(presences.notes(|node| self.address_of(node)));
         for note in notes {
             health.add_note(note);
         }
@@ -266,7 +266,10 @@ fn slots_down(
         let needed = effective(state.write_quorum, run.replicas.len());
         let missing = || {
             let nodes = run.replicas.iter().filter(|node| unreachable.contains(node));
-            nodes.map(|node| state.address_of(*node)).collect::<Vec<_>>().join(", ")
+            let mut addresses: Vec<_> = nodes.map(|node| state.address_of(*node)).collect();
+            // So the runs that lack the same nodes have the same reason.
+            addresses.sort();
+            addresses.join(", ")
         };
         let reason = if run.recovering {
             format!("being recovered after the loss of its primary {primary}")

@@ -63,6 +63,11 @@ impl Pause {
         self.held.load(Ordering::SeqCst) > 0
     }
 
+    /// Whether a pause that a client has asked for is in force.
+    pub fn is_asked(&self, now_ms: u64) -> bool {
+        self.read(self.asked.load(Ordering::Relaxed), now_ms).is_some()
+    }
+
     /// What is held back now.
     #[inline]
     pub fn kind(&self, now_ms: u64) -> Option<PauseKind> {

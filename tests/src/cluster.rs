@@ -108,8 +108,9 @@ pub async fn status_at(node: &Server) -> Status {
     assert!([0, TROUBLE].contains(&said.code), "no status: {said:?}");
     let health: HealthReport = serde_json::from_str(&said.out).expect("the status is as documented");
     let status = health.report.status;
-    let is_full = health.note_codes.contains(&NoteCode::MemoryFull);
-    let has_faults = is_full || !health.problems.is_empty() || !health.failed_logs.is_empty();
+    let refusals = [NoteCode::MemoryFull, NoteCode::NodeRefusesData, NoteCode::ScriptBusy];
+    let refuses_writes = refusals.iter().any(|code| health.note_codes.contains(code));
+    let has_faults = refuses_writes || !health.problems.is_empty() || !health.failed_logs.is_empty();
     assert_eq!(said.code == TROUBLE, has_faults || is_in_trouble(&status), "{said:?}");
     status
 }

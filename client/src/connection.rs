@@ -276,7 +276,7 @@ impl Connection {
 impl Shared {
     fn lock(&self) -> MutexGuard<'_, Queue> {
         // Nothing inside panics half way, so a poisoned queue is still whole.
-        self.queue.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
+        crate::sync::lock(&self.queue)
     }
 
     fn why_closed(&self) -> String {

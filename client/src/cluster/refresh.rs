@@ -307,6 +307,6 @@ impl ClusterClient {
     }
 
     fn schedule(&self) -> MutexGuard<'_, Schedule> {
-        self.shared.schedule.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
+        crate::sync::lock(&self.shared.schedule)
     }
 }

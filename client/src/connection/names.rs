@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -93,7 +93,7 @@ impl Names {
     }
 
     fn known(&self) -> MutexGuard<'_, BTreeMap<String, Name>> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+        crate::sync::lock(&self.known)
     }
 }
 

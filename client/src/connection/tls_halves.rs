@@ -3,7 +3,7 @@
 use std::io;
 use std::os::fd::AsFd;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll};
 
 use carousel_tls_core::TlsStream;
@@ -22,7 +22,7 @@ impl TlsHalf {
     }
 
     fn stream(&self) -> MutexGuard<'_, TlsStream> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        crate::sync::lock(&self.0)
     }
 }
 

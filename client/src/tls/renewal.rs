@@ -1,7 +1,7 @@
 //! Notices that certificate files have been renewed.
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 use openssl::ssl::SslContext;
 
@@ -28,7 +28,7 @@ impl Renewable {
 
     /// The context for a new connection.
     pub(super) fn current(&self) -> SslContext {
-        let mut loaded = self.loaded.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut loaded = crate::sync::lock(&self.loaded);
         let fingerprint = fingerprint(&self.options);
         if fingerprint.is_some()
             && fingerprint != loaded.fingerprint

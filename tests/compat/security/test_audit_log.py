@@ -34,6 +34,7 @@ def test_the_node_of_the_client_logs_who_changed_what_and_no_secret(tmp_path):
         client.call("CONFIG", "SET", "timeout", 1234)
         client.call("CONFIG", "SET", "masterauth", "my", "hunter2", "phrase")
         client.call("CONFIG", "SET", "requirepass hunter2", "")
+        client.call("CONFIG", "SET", "masterauth", "my", "save")
         client.call("ACL", "SETUSER", "cy on >hunter2")
         client.call("ACL", "SETUSER", ">hunter2", "no-such-rule")
         client.call("ACL", "DELUSER", *range(33))
@@ -53,6 +54,7 @@ def test_the_node_of_the_client_logs_who_changed_what_and_no_secret(tmp_path):
         ("bob", "CONFIG SET timeout", "ERR"),
         ("bob", "CONFIG SET timeout", "OK"),
         ("bob", "CONFIG SET masterauth", "ERR"),
+        ("bob", "CONFIG SET", "ERR"),
         ("bob", "CONFIG SET", "ERR"),
         ("bob", "ACL SETUSER", "ERR"),
         ("bob", "ACL SETUSER", "ERR"),

@@ -67,7 +67,9 @@ pub fn command_text(spec: &CommandSpec, argv: Argv<'_>) -> Option<String> {
         Shown::UserName => index < 2 || index == 2 && !may_have_password(argv.get(index)),
         // In a mistyped command, a value may stand in the place of a name.
         Shown::NamesFrom(first) => {
-            index < first || (index - first).is_multiple_of(2) && is_setting(argv.get(index))
+            let are_pairs_whole = argv.len().saturating_sub(first).is_multiple_of(2);
+            index < first
+                || are_pairs_whole && (index - first).is_multiple_of(2) && is_setting(argv.get(index))
         }
     };
     let word = |index| printable(&argv.get(index)[..argv.get(index).len().min(WORD_BYTES_MAX)]);

@@ -48,6 +48,11 @@ def status(node):
     return json.loads(done.stdout)
 
 
+def findings(observer):
+    """The findings of `status`, by their codes."""
+    return {finding["code"]: finding for finding in status(observer)["health"]["findings"]}
+
+
 def problems(observer):
     return {(problem["node"], problem["kind"]) for problem in status(observer)["problems"]}
 

@@ -6,6 +6,7 @@ import harness
 import healing
 from deployment import primary_of
 from harness import eventually
+from healing import findings
 from ports import Client, Error, ask
 
 pytestmark = pytest.mark.usefixtures("stop_servers")
@@ -13,10 +14,6 @@ pytestmark = pytest.mark.usefixtures("stop_servers")
 
 def standalone(directory, *settings):
     return harness.Cluster(directory, shards=3, settings=settings).create(3, "--standalone")
-
-
-def findings(node):
-    return {finding["code"]: finding for finding in healing.status(node)["health"]["findings"]}
 
 
 def test_a_cache_has_full_memory_only_if_it_has_nothing_to_evict(tmp_path):

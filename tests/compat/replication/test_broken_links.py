@@ -51,11 +51,7 @@ def test_all_proxy_ports_serve_all_keys_with_one_broken_link(members, index):
         data |= use_proxy_ports(nodes)
         for node in ends:
             await_problem(third, node, "link-broken")
-
-        def codes(node):
-            return {finding["code"] for finding in healing.status(node)["health"]["findings"]}
-
-        eventually("neither end calls the other down", lambda: all("node-down" not in codes(node) for node in ends))
+        eventually("no end calls the other down", lambda: all("node-down" not in healing.findings(end) for end in ends))
     assert_healed(nodes, data)
 
 

@@ -86,21 +86,17 @@ impl Router {
         let mut patience = DRAIN_FIRST;
         let error = loop {
             let routes = self.routes();
-            // The last release knows no such cut.
-            asking.cut = (!routes.is_upgrading).then(|| self.unique_number());
+            let cut = self.unique_number();
+            asking.cut = Some(cut);
             let attempt = async {
-                if let Some(id) = asking.cut {
-                    self.close_shards(&routes, id, patience, &mut asking.retries).await?;
-                }
+                self.close_shards(&routes, cut, patience, &mut asking.retries).await?;
                 let found = self.ask_primaries(command, version, slots.to_vec(), &mut asking).await;
                 found.map_err(
                     |error| if error == LAPSED { Stop::for_now(error) } else { Stop::for_good(error) },
                 )
             };
             let ended = attempt.await;
-            if let Some(id) = asking.cut {
-                self.release_shards(&self.routes(), id);
-            }
+            self.release_shards(&self.routes(), cut);
             let stop = match ended {
                 Ok(found) => return Ok(merge_replies(command.spec.merge, version, replies_of(found))),
                 Err(stop) => stop,

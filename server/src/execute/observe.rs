@@ -201,10 +201,6 @@ impl Observer {
             return;
         };
         let event = Event::Audited { command, database: database.get(), outcome: audit::outcome_of(reply) };
-        // The client's node may be too old for the event. This one then logs it, without the client.
-        if self.reporting.is_some() && handle.is_in_cluster() && !handle.node.map().state.is_upgraded() {
-            return Self::default().note(handle, event);
-        }
         self.note(handle, event);
     }
 

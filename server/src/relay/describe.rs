@@ -84,9 +84,9 @@ pub(crate) fn describe<'a>(
 }
 
 impl Router {
-    /// Whether a primary undoes a script that begins in this database and then needs another slot. One of the last release does not.
+    /// Whether a primary undoes a script that begins in this database and then needs another slot.
     /// See also [`Context::begin_undo`](crate::execute::context::Context::begin_undo).
     pub(crate) fn undoes_scripts_in(&self, database: Database) -> bool {
-        !self.routes().is_upgrading && (self.handle.has_other_members() || !database.is_sharded())
+        self.handle.has_other_members() || !database.is_sharded()
     }
 }

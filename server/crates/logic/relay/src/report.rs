@@ -51,7 +51,7 @@ pub enum Event {
     DeniedInScript { user: String, command: OwnedCommand },
     /// A script has read a key that it has not declared.
     Read(SlotId, Blob),
-    /// For the audit log. A node of 0.6.0 cannot read it.
+    /// For the audit log.
     Audited { command: String, database: u16, outcome: String },
 }
 

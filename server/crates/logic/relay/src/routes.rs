@@ -42,8 +42,6 @@ pub struct Routes {
     pub are_complete: bool,
     /// The unsharded and mixed databases in the order of their numbers.
     pub unsharded: Vec<Database>,
-    /// Some primaries may run the last release.
-    pub is_upgrading: bool,
     /// The state that they are from, if writes leave receipts.
     pub receipts_by: Option<Arc<ClusterState>>,
 }
@@ -59,7 +57,6 @@ impl Routes {
             unreachable: Vec::new(),
             are_complete: true,
             unsharded: Vec::new(),
-            is_upgrading: false,
             receipts_by: None,
         }
     }
@@ -74,7 +71,6 @@ impl Routes {
         let mut routes = Self {
             nodes: vec![Err("it has no primary".into())],
             unsharded: state.databases.not_sharded(),
-            is_upgrading: state.members.len() > 1 && !state.is_upgraded(),
             receipts_by: has_receipts.then(|| state.clone()),
             ..Self::alone(shard_count)
         };

@@ -35,8 +35,6 @@ const HAS_WRITE_QUORUM: u8 = 16;
 const HAS_MARKS: u8 = 32;
 const MIXED: u8 = 64;
 const QUEUES: u8 = 128;
-/// The last release sets this bit in the number of queued commands. It is ignored.
-const GUARDED: u32 = 1 << 31;
 pub(crate) const RESULT_HEADER_BYTES: usize = 5;
 
 /// Requests of one client for one shard.
@@ -242,7 +240,7 @@ impl Decoded {
                 (options.client, *rest) = postcard::take_from_bytes(rest).ok()?;
             }
             let queued = u32::from_le_bytes(take(rest)?);
-            for _ in 0..queued & !GUARDED {
+            for _ in 0..queued {
                 options.queued.push(Self::read(all, rest, args)?.request(all, args).into());
                 args.truncate(this.args.end);
             }
@@ -359,24 +357,4 @@ fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
     let (first, rest) = bytes.split_first_chunk()?;
     *bytes = rest;
     Some(*first)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_request_that_the_last_release_has_marked_keeps_its_commands() {
-        let exec = OwnedCommand::command(Database::MAIN, &[b"EXEC"]);
-        let encoded = |queued| {
-            let mut bytes = Vec::new();
-            let options = Options { queued, ..Options::default() };
-            encode(&mut bytes, exec.request(SlotId::new(7).unwrap(), Version::Resp2), None, Some(&options));
-            bytes
-        };
-        let mut bytes = encoded(vec![OwnedCommand::command(Database::MAIN, &[b"GET", b"k"]); 2]);
-        // Without commands, their number ends the request.
-        bytes[encoded(Vec::new()).len() - 1] |= GUARDED.to_le_bytes()[3];
-        assert_eq!(Requests::decode(bytes).take_transaction(0).queued.len(), 2);
-    }
 }

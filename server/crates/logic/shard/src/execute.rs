@@ -461,7 +461,7 @@ impl Shard {
         if !self.effects.is_empty() {
             if let Some(ticket) = ticket {
                 let read = LongRead::of(request.command(), request.version, out.len() - start);
-                let takes_references = self.is_upgraded();
+                let takes_references = self.config.is_member();
                 let record = NextRecord { effects: &mut self.effects, slot: request.slot, takes_references };
                 self.receipts.finish_receipt(record, ticket, &out[start..], read);
             }

@@ -421,7 +421,7 @@ pub enum ConfigCommand {
         /// Its process.
         incarnation: Incarnation,
     },
-    /// Changes nothing. The last release sends it, and its logs have it.
+    /// Changes nothing. Only the logs of versions before 0.7.0 have it.
     AddWideScripts(Vec<u64>),
     /// Stores those of a node's edited lines that the cluster has not taken yet. Replies [`ConfigReply::Applied`].
     TakeLines(NodeId, Vec<super::LineEdit>),

@@ -1,4 +1,3 @@
-use carousel_cluster::config::{ConfigCommand, PEER_VERSION, apply};
 use carousel_protocol::resp::Version;
 use carousel_protocol::{Incarnation, key_slot};
 
@@ -15,13 +14,9 @@ struct Primary {
 }
 
 impl Primary {
-    fn new(is_upgraded: bool) -> Self {
+    fn new() -> Self {
         let mut shard = shard_of(NODES[0]);
-        let mut state = cluster_of(&NODES[..1], 1, 1);
-        state.raised_peer_version = None;
-        if is_upgraded {
-            apply(&mut state, &ConfigCommand::RaisePeerVersion(PEER_VERSION));
-        }
+        let state = cluster_of(&NODES[..1], 1, 1);
         let next = Ticket { origin: 7, number: 0, epoch: state.last_epoch };
         shard.log().replay_done();
         shard.log().begin(true);
@@ -77,7 +72,7 @@ fn a_long_reply_is_not_in_a_record_that_leaves_its_value_alone() {
         &["GET {s}session", "EXPIRE {s}session 100"],
         &["HGETALL {s}hash", "INCR {s}views", "EXPIRE {s}hash 100"],
     ] {
-        let mut primary = Primary::new(true);
+        let mut primary = Primary::new();
         let results = Vec::from_iter(lines.iter().map(|line| primary.execute(line)));
         assert!(results.iter().all(|(_, bytes)| *bytes < 200), "{lines:?}");
         assert_eq!(primary.settled(), results[0].0, "{lines:?}");
@@ -93,7 +88,7 @@ fn a_long_reply_is_in_the_record_that_takes_its_value_away() {
         &["HGETALL {s}hash", "HDEL {s}hash a"],
         &["GET {s}session", "RENAME {s}hash {s}session"],
     ] {
-        let mut primary = Primary::new(true);
+        let mut primary = Primary::new();
         let replies = Vec::from_iter(lines.iter().map(|line| primary.execute(line).0));
         assert!(replies[0].len() > 20_000);
         assert_eq!(primary.settled(), replies[0], "{lines:?}");
@@ -104,16 +99,10 @@ fn a_long_reply_is_in_the_record_that_takes_its_value_away() {
 fn a_reply_is_lost_rather_than_wrong_if_another_client_changes_its_value() {
     let swapped = format!("HSET {{s}}hash b {0} a {0}b", "v".repeat(10_000));
     for (read, change) in [("GET {s}session", "SETRANGE {s}session 9 x"), ("HGETALL {s}hash", &swapped)] {
-        let mut primary = Primary::new(true);
+        let mut primary = Primary::new();
         primary.execute(read);
         primary.execute("INCR {s}views");
         primary.other_client(change);
         assert_eq!(primary.settled(), b"", "{read}");
     }
-}
-
-#[test]
-fn a_node_of_the_last_release_gets_whole_replies() {
-    let mut primary = Primary::new(false);
-    assert!(primary.execute("GETEX {s}session EX 100").1 > 20_000);
 }

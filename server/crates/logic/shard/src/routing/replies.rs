@@ -85,15 +85,9 @@ impl Shard {
         let has_long_replies = !(replies.reads.is_empty() && stamp.receipt.is_empty());
         let count_kept = || self.effects.groups().flat_map(|(_, payload)| EffectIter::new(payload)).count();
         let takes_references =
-            has_long_replies && self.is_upgraded() && replies.effect_count == Some(count_kept() as u64);
+            has_long_replies && self.config.is_member() && replies.effect_count == Some(count_kept() as u64);
         let record = NextRecord { effects: &mut self.effects, slot, takes_references };
         self.receipts.record_stamp(record, stamp, replies);
-    }
-
-    /// Whether the shard is a member of a cluster in which no node runs the last release.
-    #[inline]
-    pub(crate) fn is_upgraded(&self) -> bool {
-        self.cluster().is_some_and(|state| state.is_upgraded())
     }
 
     /// Executes a read again, for a receipt. `None` if one of its keys belongs to another slot now.

@@ -245,7 +245,7 @@ impl Shard {
         self.effects.allow_ranges(!has_readers);
     }
 
-    /// Whether the next command's record on this slot reaches only complete copies, of a version that knows derived values.
+    /// Whether the shard is a member's, and the next command's record on this slot reaches only complete copies.
     pub(crate) fn may_derive(&self, slot: SlotId) -> bool {
         let is_filling = |follower: &Follower| matches!(follower.state, FollowerState::Filling(_));
         let is_followed = !self.slot_reads.is_empty()
@@ -255,7 +255,7 @@ impl Shard {
             || self.slot(slot).lead().is_none_or(|lead| lead.followers.iter().any(is_filling));
         // The record of a transaction is made later, when something may have begun to follow.
         let is_recorded_at_once = !self.is_collecting && !self.locks.is_acting();
-        is_recorded_at_once && !is_followed && self.is_upgraded()
+        is_recorded_at_once && !is_followed && self.config.is_member()
     }
 
     fn set_logged(&mut self, is_logged: bool) {

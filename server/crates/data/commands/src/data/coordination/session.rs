@@ -18,7 +18,7 @@ use carousel_store::{HashRef, SetRef};
 use serde::{Deserialize, Serialize};
 
 use super::state::{
-    EPHEMERAL_KEYS, NO_FLUSH, OWNER, REPLIES, REVOKED, Reader, SESSION, SESSION_KINDS, TIME_LEFT, Tracked,
+    EPHEMERAL_KEYS, OWNER, REPLIES, REVOKED, Reader, SESSION, SESSION_KINDS, TIME_LEFT, Tracked,
     Writer, reserve,
 };
 use super::{Options, lock, number_from};
@@ -334,8 +334,8 @@ impl Writer<'_> {
 
 /// `CO.OPEN key ttl-ms [NOFLUSH] [HOST name] [PID n] [ADDR address]`
 pub(super) fn open(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
-    let [no_flush, host, pid, address] =
-        Options::parse(argv.skip(3), ["NOFLUSH", "HOST ", "PID ", "ADDR "])?.values;
+    // `NOFLUSH` states the default.
+    let [_, host, pid, address] = Options::parse(argv.skip(3), ["NOFLUSH", "HOST ", "PID ", "ADDR "])?.values;
     if host.into_iter().chain(address).any(|name| name.len() > OWNER_NAME_BYTES_MAX) {
         return Err(CommandError::Limit("HOST and ADDR have at most 255 bytes"));
     }
@@ -348,9 +348,6 @@ pub(super) fn open(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     let revision = state.unique_revision();
     let id = MOVABLE | ((revision << SLOT_BITS) % MOVABLE) | u64::from(key_slot(argv.get(1)).get());
     state.store_session(id, &Session::new(ttl_ms));
-    if no_flush.is_some() {
-        state.store(&state.name(NO_FLUSH, &id.to_be_bytes()), &true);
-    }
     if owner != Owner::default() {
         state.store(&state.name(OWNER, &id.to_be_bytes()), &owner);
     }

@@ -11,7 +11,7 @@
 //! | `k` | a key | string | [`Tracked`] |
 //! | `i` | a database | sorted set | the tracked keys that have a hash tag, all with score 0, for prefix reads |
 //! | `s` | a session | string | `Session` |
-//! | `f` | a session | string | `true`, only if it was opened with `NOFLUSH`. Only a primary of the last release reads it. |
+//! | `f` | a session | string | Nothing reads it. Versions up to 0.7.0 stored it for `NOFLUSH`, and it ends with its session. |
 //! | `q` | a session | string | the milliseconds that it has left, only if it has not been heard since its timer was restarted |
 //! | `v` | a session | string | `true`, only if it was revoked |
 //! | `a` | a session | string | `Owner`, only if `CO.OPEN` has named any part of it |
@@ -39,7 +39,7 @@ use crate::keyspace::tables::{KeyAt, Tables};
 pub(super) const HEAD: &[u8] = b"r";
 pub(super) const INDEX: u8 = b'i';
 pub(super) const SESSION: u8 = b's';
-pub(super) const NO_FLUSH: u8 = b'f';
+const UNUSED_MARKER: u8 = b'f';
 pub(super) const TIME_LEFT: u8 = b'q';
 pub(super) const REVOKED: u8 = b'v';
 pub(super) const OWNER: u8 = b'a';
@@ -48,7 +48,7 @@ pub(super) const LOCK_ENTRIES: u8 = b'l';
 pub(super) const REPLIES: u8 = b'n';
 /// The kinds of item that belong to a session.
 pub(super) const SESSION_KINDS: [u8; 8] =
-    [SESSION, NO_FLUSH, TIME_LEFT, REVOKED, OWNER, EPHEMERAL_KEYS, LOCK_ENTRIES, REPLIES];
+    [SESSION, UNUSED_MARKER, TIME_LEFT, REVOKED, OWNER, EPHEMERAL_KEYS, LOCK_ENTRIES, REPLIES];
 /// Not stored: the name that a blocked `CO.LOCK` waits on.
 pub(super) const GRANT: u8 = b'w';
 

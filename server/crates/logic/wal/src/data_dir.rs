@@ -9,7 +9,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use carousel_cluster::planted::planted_limit;
 use carousel_protocol::{Incarnation, NodeId, ShardId};
@@ -33,7 +32,7 @@ use crate::transactions::{LogNotes, Note, Void};
 
 /// The version of the directory's layout that this build writes. It also reads the earlier ones.
 pub(crate) const DATA_DIR_VERSION: u32 = 3;
-/// The version before the journal. A member keeps it while it may go back to the last release.
+/// The version before the journal. A directory keeps it until [`DataDir::raise_version`].
 const VERSION_WITHOUT_JOURNAL: u32 = 2;
 
 const LOCK_FILE: &str = "carousel.lock";
@@ -223,8 +222,8 @@ pub struct DataDir<S: Storage> {
     run: Option<RunRecord>,
     /// See [`RunRecord::is_synced`].
     is_synced: bool,
-    /// The directory has [`DATA_DIR_VERSION`], so its logs may use a journal.
-    is_current: Arc<AtomicBool>,
+    /// The number in the file `VERSION`.
+    version: u32,
 }
 
 impl<S: Storage> DataDir<S> {
@@ -304,18 +303,17 @@ impl<S: Storage> DataDir<S> {
             mount_id,
             run: None,
             is_synced: false,
-            is_current: Arc::new(AtomicBool::new(version == DATA_DIR_VERSION)),
+            version,
         };
         dir.remove_generations_but(&[layout.generation]).map_err(|error| dir.io_error(error))?;
         Ok(dir)
     }
 
-    /// Gives the directory the format of this build, which older ones refuse. Only then is a journal used.
-    pub fn raise_version(&self) -> Result<(), DataDirError> {
-        if !self.is_current.load(Ordering::Acquire) {
-            write_version(&self.storage, &self.path, DATA_DIR_VERSION)
-                .map_err(|error| self.io_error(error))?;
-            self.is_current.store(true, Ordering::Release);
+    /// Gives the directory the format of this build. A version that would overlook the journal then refuses it.
+    pub fn raise_version(&mut self) -> Result<(), DataDirError> {
+        if self.version < DATA_DIR_VERSION {
+            let written = write_version(&self.storage, &self.path, DATA_DIR_VERSION);
+            self.version = written.map_err(|error| self.io_error(error))?;
         }
         Ok(())
     }
@@ -332,7 +330,6 @@ impl<S: Storage> DataDir<S> {
             storage: self.storage.clone(),
             dir: parent_of(first.dir()).to_owned(),
             bytes: planted_limit("CAROUSEL_PLANTED_JOURNAL_BYTES", JOURNAL_BYTES),
-            is_allowed: self.is_current.clone(),
             timer,
         };
         Log::share_journal(logs, options);

@@ -264,8 +264,6 @@ async fn run_until_stopped(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDi
             shard.send(ToShard::Map { state: state.clone(), incarnation: None });
         }
     } else {
-        // On a full disk the logs work without the new format.
-        let _ = found.dir().raise_version();
         found.end_sessions_after_loss(&shards).await;
         found.begin(&view, &shards, Incarnation(0), false).await.map_err(anyhow::Error::msg)?;
     }
@@ -321,7 +319,6 @@ async fn run_until_stopped(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDi
     spawn(control.clone().note_own_address());
     spawn(crate::startup::hash_seed::keep_hash_seed(control.clone()));
     spawn(control.clone().raise_peer_version());
-    spawn(control.clone().raise_data_format());
     let registering = control.clone();
     let channel = (to_controller.clone(), inputs);
     let note = found.dir().registration_note();

@@ -15,7 +15,6 @@ mod ring;
 use std::io;
 use std::ops::Range;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
@@ -50,8 +49,6 @@ pub(crate) struct JournalOptions<S> {
     /// The directory of the generation.
     pub(crate) dir: PathBuf,
     pub(crate) bytes: u64,
-    /// False while the last release must be able to read the data directory.
-    pub(crate) is_allowed: Arc<AtomicBool>,
     pub(crate) timer: SyncTimer,
 }
 
@@ -145,7 +142,7 @@ impl<S: Storage> Journal<S> {
             return false;
         }
         let mut state = shared.lock();
-        if state.phase == Phase::Unused && shared.options.is_allowed.load(Ordering::Acquire) {
+        if state.phase == Phase::Unused {
             state.phase = Phase::Creating;
             let shared = shared.clone();
             // Without the thread, the logs go on syncing.

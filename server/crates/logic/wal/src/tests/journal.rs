@@ -1,8 +1,6 @@
 //! The journal, with its threads, on storage that loses power.
 
 use std::path::PathBuf;
-use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
 use super::storage::memory::Faults;
@@ -85,12 +83,11 @@ impl Node {
         Ok(node)
     }
 
-    fn attach_journal(&mut self, is_allowed: bool) {
+    fn attach_journal(&mut self) {
         let options = JournalOptions {
             storage: self.storage.clone(),
             dir: GENERATION.into(),
             bytes: JOURNAL_BYTES,
-            is_allowed: Arc::new(AtomicBool::new(is_allowed)),
             timer: SyncTimer::new(|_| ()),
         };
         Log::share_journal(&mut Vec::from_iter(&mut self.logs), options);
@@ -99,7 +96,7 @@ impl Node {
 
     /// Attaches a journal, and waits until it takes writes.
     fn with_journal(mut self) -> Self {
-        self.attach_journal(true);
+        self.attach_journal();
         // The first write of a new segment does not reach the journal.
         for _ in 0..2 {
             self.write(0, 1);
@@ -314,16 +311,14 @@ fn a_failed_write_to_the_journal_stops_every_log() {
 }
 
 #[test]
-fn the_logs_sync_themselves_without_room_for_a_journal_or_leave_to_use_one() {
-    for (space_left, is_allowed) in [(Some(2 * JOURNAL_BYTES), true), (None, false)] {
-        let mut node = Node::create(1);
-        node.storage.set_faults(Faults { space_left, ..Faults::default() });
-        node.attach_journal(is_allowed);
-        let _syncer = node.logs[0].start_syncer_every(10 * PATIENCE, SyncPolicy::Always, |_| ()).unwrap();
-        for _ in 0..20 {
-            node.write(0, 1);
-            node.commit();
-        }
-        assert!(!node.storage.files().contains(&journal_path()));
+fn the_logs_sync_themselves_without_room_for_a_journal() {
+    let mut node = Node::create(1);
+    node.storage.set_faults(Faults { space_left: Some(2 * JOURNAL_BYTES), ..Faults::default() });
+    node.attach_journal();
+    let _syncer = node.logs[0].start_syncer_every(10 * PATIENCE, SyncPolicy::Always, |_| ()).unwrap();
+    for _ in 0..20 {
+        node.write(0, 1);
+        node.commit();
     }
+    assert!(!node.storage.files().contains(&journal_path()));
 }

@@ -73,6 +73,8 @@ impl FoundOnDisk {
         incarnation: Incarnation,
         was_member: bool,
     ) -> Result<bool, String> {
+        // Not earlier: a member that its cluster has not accepted can still go back to its old version.
+        self.dir().raise_version().map_err(|error| error.to_string())?;
         // A member whose memory of the cluster is gone did not start as one, but the group remembers that it ran before.
         let begins_empty = !was_member && incarnation <= Incarnation(1);
         let gap = if begins_empty { None } else { self.gap(view, incarnation) };

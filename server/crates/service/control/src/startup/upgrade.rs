@@ -16,8 +16,6 @@ use crate::tasks::join_all;
 
 /// Pause between surveys of the members.
 const SURVEY_INTERVAL: Duration = Duration::from_millis(500);
-/// Pause between attempts to write the data directory's format.
-const FORMAT_PAUSE: Duration = Duration::from_secs(10);
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Control {
@@ -45,17 +43,6 @@ impl Control {
                 }
             }
             tokio::time::sleep(SURVEY_INTERVAL).await;
-        }
-    }
-
-    /// Gives the data directory this build's format, once the member can no longer go back to the last release.
-    pub(crate) async fn raise_data_format(self: Arc<Self>) {
-        if self.group.state().wait_for(|state| state.is_upgraded()).await.is_err() {
-            return;
-        }
-        // On a full disk the logs work without the new format.
-        while !matches!(self.checkpoints.on_dir(|dir| dir.raise_version()).await, Ok(Ok(()))) {
-            tokio::time::sleep(FORMAT_PAUSE).await;
         }
     }
 

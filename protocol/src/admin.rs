@@ -233,7 +233,7 @@ pub struct HealthReport {
     /// By the id of each node that has `local-reads` on.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub local_reads: BTreeMap<String, LocalReads>,
-    /// What an acknowledged write survives. Absent while a member may run version 0.6.0.
+    /// What an acknowledged write survives.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub durability: Option<Durability>,
     /// The moment of the last backup that was reported to the nodes.

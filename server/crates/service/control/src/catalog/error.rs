@@ -115,8 +115,6 @@ impl From<Obstacle> for crate::error::RequestError {
 /// Why `CONFIG SET` has failed. Those that begin with a capital letter are in Redis' words, which clients know.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ConfigureError {
-    #[error("the cluster is being upgraded. Try again when all its nodes run this version")]
-    Upgrading,
     #[error(
         "without compression, the data would take {full_mib} MiB at the next start, and the node has {room_mib} MiB for it. First raise \
          maxmemory, or delete keys"

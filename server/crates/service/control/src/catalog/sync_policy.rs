@@ -30,10 +30,10 @@ fn own_policy_of(state: &ClusterState, node: NodeId) -> AppendFsync {
     stored(state, &name_for_node(APPENDFSYNC, node)).unwrap_or(AppendFsync::Always)
 }
 
-/// The cluster's policy. `None` if each node has its own, as beside nodes of the last release.
+/// The cluster's policy. `None` on a lone node.
 pub(crate) fn cluster_policy(state: &ClusterState) -> Option<AppendFsync> {
     let of_members = || strictest(state.members.keys().map(|node| own_policy_of(state, *node)));
-    stored(state, APPENDFSYNC).or_else(|| of_members().filter(|_| state.is_upgraded()))
+    stored(state, APPENDFSYNC).or_else(of_members)
 }
 
 fn strictest(policies: impl Iterator<Item = AppendFsync>) -> Option<AppendFsync> {
@@ -44,10 +44,8 @@ impl Control {
     /// Keeps this member's own policy stored.
     pub(crate) async fn store_own_sync_policy(self: Arc<Self>) {
         let mut states = self.group.state();
-        let is_ready = |state: &Arc<ClusterState>| {
-            state.is_upgraded() && incarnation_of(state, self.me, self.process).is_some()
-        };
-        let Ok(state) = states.wait_for(is_ready).await.map(|state| state.clone()) else { return };
+        let is_registered = |state: &Arc<ClusterState>| incarnation_of(state, self.me, self.process).is_some();
+        let Ok(state) = states.wait_for(is_registered).await.map(|state| state.clone()) else { return };
         let own = named(&self.view.lasting().own_value(APPENDFSYNC)).unwrap_or(AppendFsync::Always);
         if own == own_policy_of(&state, self.me) {
             return;
@@ -62,11 +60,11 @@ impl Control {
 
 #[cfg(test)]
 mod tests {
-    use carousel_cluster::config::{ConfigCommand, MemberSpec, PEER_VERSION, PEER_VERSION_MIN, apply};
+    use carousel_cluster::config::{ConfigCommand, MemberSpec, apply};
 
     use super::*;
 
-    fn cluster(own: [Option<&str>; 3], stored: Option<&str>, protocol: u16) -> ClusterState {
+    fn cluster(own: [Option<&str>; 3], stored: Option<&str>) -> ClusterState {
         let spec = |n: u8| MemberSpec {
             id: NodeId([n; 20]),
             host: "127.0.0.1".into(),
@@ -97,7 +95,7 @@ mod tests {
             write_quorum: 2,
         };
         for command in
-            [create, ConfigCommand::RaisePeerVersion(protocol), ConfigCommand::ChangeSettings(edits)]
+            [create, ConfigCommand::ChangeSettings(edits)]
         {
             apply(&mut state, &command);
         }
@@ -106,17 +104,11 @@ mod tests {
 
     #[test]
     fn a_cluster_has_its_stored_policy_or_else_the_strictest_of_its_members() {
-        let policy = |own, stored| cluster_policy(&cluster(own, stored, PEER_VERSION)).unwrap().name();
+        let policy = |own, stored| cluster_policy(&cluster(own, stored)).unwrap().name();
         assert_eq!(policy([None; 3], None), "always");
         assert_eq!(policy([Some("everysec"), Some("everysec"), None], None), "always");
         assert_eq!(policy([Some("no"), Some("everysec"), Some("no")], None), "everysec");
         assert_eq!(policy([None; 3], Some("no")), "no");
         assert_eq!(policy([Some("no"); 3], Some("always")), "always");
-    }
-
-    #[test]
-    fn beside_the_last_release_only_a_stored_policy_is_shared() {
-        let policy = |stored| cluster_policy(&cluster([None; 3], stored, PEER_VERSION_MIN));
-        assert_eq!([policy(None), policy(Some("no"))], [None, Some(AppendFsync::No)]);
     }
 }

@@ -197,16 +197,12 @@ pub(crate) enum ReserveError {
     Disk { error: io::Error },
 }
 
-/// Why a cluster has no secret of its own to rotate.
+/// A cluster has no secret of its own to rotate.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum SecretError {
-    #[error(
-        "this cluster takes its secret from cluster-secret-file. Change that file, with the help of cluster-second-secret-file"
-    )]
-    InFiles,
-    #[error("the cluster makes its secret once all its nodes are upgraded")]
-    Upgrading,
-}
+#[error(
+    "this cluster takes its secret from cluster-secret-file. Change that file, with the help of cluster-second-secret-file"
+)]
+pub(crate) struct SecretInFiles;
 
 /// Why slots cannot be moved.
 #[derive(Debug, thiserror::Error)]

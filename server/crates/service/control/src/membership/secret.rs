@@ -18,7 +18,7 @@ use carousel_wal::storage::replace_file;
 use parking_lot::Mutex;
 
 use crate::error::{RequestError, Result};
-use crate::membership::error::{CallError, SecretError};
+use crate::membership::error::{CallError, SecretInFiles};
 use crate::membership::probe::{probe, share_secret};
 use crate::run::Control;
 use crate::tasks::join_all;
@@ -157,7 +157,7 @@ impl Control {
         }
     }
 
-    /// Holds the secret of each state. The leader of a cluster without one stores that of its founders, or after an upgrade a new one.
+    /// Holds the secret of each state. The leader of a cluster without one stores that of its founders, or else a new one.
     pub(crate) async fn follow_secret(self: Arc<Self>) {
         let mut states = self.group.state();
         let mut leader = self.group.leader_watch();
@@ -166,7 +166,7 @@ impl Control {
             let is_leader = *leader.borrow_and_update() == Some(self.me);
             if !state.secret.keys.is_empty() {
                 self.hold_secret(&state.secret, |held| held.version < state.secret.version).await;
-            } else if is_leader && state.is_upgraded() && !self.group.dialer().guard().has_file() {
+            } else if is_leader && state.cluster_id.is_some() && !self.group.dialer().guard().has_file() {
                 let keys = Some(self.secret.get().keys).filter(|keys| !keys.is_empty());
                 let command =
                     ConfigCommand::SetSecret { expected: 0, keys: keys.unwrap_or_else(|| vec![new_key()]) };
@@ -188,8 +188,7 @@ impl Control {
         self.check_majority().await?;
         let mut state = self.cluster()?;
         let Some(&old) = state.secret.keys.first() else {
-            let why = if state.is_upgraded() { SecretError::InFiles } else { SecretError::Upgrading };
-            return Err(RequestError::Refused(why.to_string()));
+            return Err(RequestError::Refused(SecretInFiles.to_string()));
         };
         let new = new_key();
         // All accept the new key before any offers it.

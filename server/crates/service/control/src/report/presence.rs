@@ -113,9 +113,9 @@ impl Presences {
         self.0.iter().filter_map(url_of).collect()
     }
 
-    /// A member that gave no answer may have started since. One of the last release never gives one.
+    /// A member that gave no answer may have started since.
     pub(super) fn starting(&self, state: &ClusterState) -> BTreeSet<NodeId> {
-        let is_starting = |node: &NodeId| self.0.get(node).map_or(state.is_upgraded(), |one| one.is_starting);
+        let is_starting = |node: &NodeId| self.0.get(node).is_none_or(|one| one.is_starting);
         state.members.keys().copied().filter(is_starting).collect()
     }
 

@@ -36,7 +36,7 @@ export function drawTotals({ status }, { members, sorted }) {
  */
 function promises(status, members) {
   return {
-    Durability: status.durability?.text ?? "not known until all nodes are upgraded",
+    Durability: status.durability?.text ?? "not known",
     Compression: compression(members),
     "Local reads": localReads(status),
     "Last backup": status.last_backup ? ago(status.last_backup.age_ms) : "none that the nodes know of",

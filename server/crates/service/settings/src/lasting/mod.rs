@@ -171,7 +171,7 @@ impl Lasting {
         self.record_lines(&ClusterState::default());
     }
 
-    /// Records the lines. `state` has their edits, or cannot take any.
+    /// Records the lines. `state` has their edits, or is a lone node's.
     pub fn record_lines(&mut self, state: &ClusterState) {
         for name in state.taken_lines.keys() {
             self.record.lines.entry(name.clone()).or_default();

@@ -5,7 +5,7 @@ use std::time::Duration;
 use carousel_admin::control_request::SettingsRequest;
 use carousel_cluster::config::{ConfigCommand, SettingEdits};
 use carousel_protocol::admin::ClusterSettings;
-use carousel_settings::scope::{COMPRESS_VALUES, LIST_COMPRESS_DEPTH, REQUIREPASS, Reach, SERVER_SCOPE};
+use carousel_settings::scope::{COMPRESS_VALUES, LIST_COMPRESS_DEPTH, REQUIREPASS, Reach};
 use carousel_settings::{Settings, SettingsChange};
 
 use super::questions::{Question, first_refusal};
@@ -83,12 +83,6 @@ impl Control {
         self.check_majority().await?;
         let state = self.cluster()?;
         let names = |name: &&str| change.value_of(name).is_some();
-        // The last release ties the password to the scope.
-        if let Some(name) =
-            [REQUIREPASS, SERVER_SCOPE].into_iter().find(names).filter(|_| !state.is_upgraded())
-        {
-            return Err(RequestError::Configure(name.into(), ConfigureError::Upgrading));
-        }
         if [COMPRESS_VALUES, LIST_COMPRESS_DEPTH].iter().any(names) {
             // This makes every node publish its present sizes.
             self.stats(&state).await;

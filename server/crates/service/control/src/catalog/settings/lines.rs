@@ -71,11 +71,8 @@ impl Control {
     }
 
     async fn propose_edits(&self, edits: &[LineEdit]) -> Result<Arc<ClusterState>> {
-        // A member that has lost its config database learns only now which protocol its cluster uses.
-        let state = self.commit_and_see(ConfigCommand::ChangeSettings(SettingEdits::new())).await?;
-        if !state.is_upgraded() {
-            return Ok(state);
-        }
+        // The empty entry brings this node's state up to date, so that it shows which edits the cluster has taken.
+        self.commit_and_see(ConfigCommand::ChangeSettings(SettingEdits::new())).await?;
         if let Some(edit) = edits.iter().find(|edit| edit.name == REQUIREPASS) {
             let counts = || !self.group.state().borrow().has_taken(edit) && !self.users.declares_default();
             self.users.drop_default_passwords(edit.value.is_empty(), counts).await?;

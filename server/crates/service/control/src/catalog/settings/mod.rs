@@ -110,14 +110,7 @@ fn apply_at_run_time(view: &NodeView, mut names: Vec<String>) {
 
 /// Puts the settings of a member's stored state in force. They decide who may log in, and how much memory the data takes.
 pub(crate) fn apply_before_load(view: &NodeView, state: &ClusterState) {
-    let mut lasting = view.lasting();
-    let mut names = lasting.follow(state, false);
-    // The last release cannot take edits, so each node has its own lines as long as one may run.
-    if state.cluster_id.is_some() && !state.is_upgraded() {
-        names.extend(lasting.edits().into_iter().map(|edit| edit.name));
-        lasting.record_lines(state);
-    }
-    drop(lasting);
+    let names = view.lasting().follow(state, false);
     view.apply_lasting(&names);
 }
 

@@ -31,9 +31,7 @@ impl Control {
             AclRequest::SetUser(name, rules) if name == DEFAULT_USER => rules.clone(),
             _ => return Ok(self.users.answer(request, None).await?),
         };
-        // The last release keeps each node's `requirepass` apart from the users.
-        let can_store = !self.is_member() || self.group.state().borrow().is_upgraded();
-        let replaces = can_store && rules.iter().any(|rule| removes_password(rule));
+        let replaces = rules.iter().any(|rule| removes_password(rule));
         let settings = self.view.settings();
         let required = required_password(&settings, &self.view.acl.table.load()).filter(|_| replaces);
         let reply = self.users.answer(request, required.map(|digest| &*digest.hash)).await?;

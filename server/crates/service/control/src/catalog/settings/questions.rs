@@ -6,13 +6,11 @@ use std::time::Duration;
 
 use carousel_cluster::config::ClusterState;
 use carousel_node::NodeView;
-use carousel_protocol::NodeId;
-use carousel_settings::scope::SERVER_SCOPE;
+use carousel_protocol::{NodeId, Retired};
 use carousel_settings::{Settings, SettingsChange};
 use serde::{Deserialize, Serialize};
 
 use crate::catalog::compression::check_room;
-use crate::catalog::error::ConfigureError;
 use crate::error::{RequestError, Result};
 use crate::node_rpc::{NodeReply, NodeRequest, ask};
 use crate::run::Control;
@@ -26,8 +24,8 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 pub enum Question {
     /// Would you accept this `CONFIG SET`?
     Check(Vec<(String, String)>),
-    /// A node of the last release is about to switch to `server-scope cluster`.
-    HasPassword(Option<Vec<u8>>),
+    #[doc(hidden)]
+    Retired1(Retired),
     /// This is the text of a password of `default`.
     LearnPassword(Vec<u8>),
     /// Rewrite your file.
@@ -52,9 +50,6 @@ pub(crate) async fn answer(view: &Arc<NodeView>, question: Question) -> Answer {
                 check_room(view, &after).map_err(|why| why.to_string())
             }
         },
-        Question::HasPassword(_) => {
-            Err(SettingsChange::failed(SERVER_SCOPE, &ConfigureError::Upgrading.to_string()))
-        }
         Question::LearnPassword(password) if view.learn_password(&password) => Ok(()),
         Question::LearnPassword(_) => Err("ERR the user default does not have this password".into()),
         Question::Rewrite => {

@@ -45,26 +45,6 @@ fn hangs_up(stream: TcpStream) {
     drop(stream);
 }
 
-/// Answers as a node that says `who` it is, and has nothing reserved.
-fn speaks_as(who: Vec<u8>) -> impl Fn(TcpStream) + Clone + Send + 'static {
-    move |mut stream| {
-        let mut request = [0; 512];
-        while let Ok(length @ 1..) = stream.read(&mut request) {
-            let text = String::from_utf8_lossy(&request[..length]);
-            assert!(!text.contains("RESERVE"), "nothing is begun");
-            let _ = if text.contains("PROBE") {
-                let head = format!("${}\r\n", who.len());
-                stream.write_all(&[head.as_bytes(), &who, b"\r\n"].concat())
-            } else if text.contains("NODECALL") {
-                // As the last release, whose calls need no proof.
-                stream.write_all(b"-ERR unknown subcommand 'NODECALL'\r\n")
-            } else {
-                stream.write_all(b"+PONG\r\n")
-            };
-        }
-    }
-}
-
 /// Addresses at which no Carousel node is.
 fn no_nodes() -> Vec<String> {
     let mut addresses: Vec<_> =
@@ -118,12 +98,10 @@ async fn create_with_two_nodes_that_hold_keys_leaves_all_of_them_as_they_were() 
 async fn a_node_whose_peer_port_is_closed_or_another_nodes_does_not_join() {
     let node = Server::start_new(&[]).await;
     let other = Server::start_new(&[]).await;
-    let mut who: serde_json::Value =
-        serde_json::from_slice(&bulk(other.call("CAROUSEL PROBE").await)).expect("JSON");
+    let cut_off = other.address();
     // Nobody listens on the one; on the other, somebody else does.
     for port in [free_port(), node.port() + carousel_protocol::PEER_PORT_OFFSET] {
-        who["peer_port"] = port.into();
-        let cut_off = stranger(speaks_as(serde_json::to_vec(&who).expect("JSON")));
+        assert_eq!(other.call(&format!("CONFIG SET cluster-announce-bus-port {port}")).await, ok());
         let said = try_admin(&node, &["create", &node.address(), &cut_off]).await;
         let line = format!(
             "cluster-admin: {cut_off}: its peer port {port} cannot be reached from here: open it between all nodes, and \
@@ -131,8 +109,8 @@ async fn a_node_whose_peer_port_is_closed_or_another_nodes_does_not_join() {
         );
         assert_eq!(said.fault(), line);
         assert_usable(&node).await;
+        assert_usable(&other).await;
     }
-    let cut_off = stranger(speaks_as(serde_json::to_vec(&who).expect("JSON")));
     admin(&node, &["create", &node.address()]).await;
     let said = try_admin(&node, &["add-node", &cut_off]).await;
     assert!(said.fault().contains("open it between all nodes"), "{said:?}");

@@ -3,8 +3,7 @@
 use std::sync::Arc;
 
 use carousel_peer::secret::Key;
-use carousel_protocol::resp::encode_request;
-use carousel_settings::{Settings, password_bytes};
+use carousel_settings::Settings;
 use carousel_tls::{ControlStream, TlsConfig};
 use tokio::net::TcpStream;
 
@@ -20,8 +19,6 @@ pub(crate) struct Access {
     pub(crate) tls: Arc<TlsConfig>,
     /// What it signs calls with, in the order in which it tries them.
     pub(crate) keys: Vec<Key>,
-    /// Its cluster may still have nodes of the last release, which understand only `AUTH`.
-    pub(crate) is_upgrading: bool,
 }
 
 impl Control {
@@ -30,7 +27,6 @@ impl Control {
             settings: self.view.settings(),
             tls: self.view.tls.load(),
             keys: credentials(&self.view).into_iter().map(|credential| credential.key).collect(),
-            is_upgrading: self.cluster().is_ok_and(|state| !state.is_upgraded()),
         }
     }
 }
@@ -53,27 +49,4 @@ impl Access {
         let settings = &self.settings;
         settings.has_password() || !settings.requirepass.is_empty() || !settings.masterauth.is_empty()
     }
-
-    /// The requests that log in at a node of the last release. Either may fail, as long as the other succeeds.
-    pub(crate) fn login(&self) -> Vec<Vec<u8>> {
-        let settings = &self.settings;
-        let mut requests = Vec::new();
-        if let Some(password) = settings.password_text() {
-            requests.push(request(&[b"AUTH", &password]));
-        }
-        if !settings.masteruser.is_empty() {
-            requests.push(request(&[
-                b"AUTH",
-                &password_bytes(&settings.masteruser),
-                &password_bytes(&settings.masterauth),
-            ]));
-        }
-        requests
-    }
-}
-
-pub(super) fn request(args: &[&[u8]]) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    encode_request(&mut bytes, args);
-    bytes
 }

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use carousel_admin::control_request::NODE_CALL;
 use carousel_cluster::config::ClusterSecret;
-use carousel_protocol::resp::{Reply, parse_reply};
+use carousel_protocol::resp::{Reply, encode_request, parse_reply};
 use carousel_tls::{ControlStream, NEEDS_TLS, explain};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::membership::access::{Access, request};
+use crate::membership::access::Access;
 use crate::membership::error::CallError;
 use crate::membership::signed::{Answer, Call, Context, REFUSED, Signed};
 
@@ -60,17 +60,11 @@ pub(super) async fn send(
             line = Line::open(address, access, true).await?;
             challenge = line.ask_for_challenge().await?;
         }
-        match (challenge, call) {
-            (Reply::Bulk(challenge), call) => line.call_signed(access, &challenge, call, secret).await,
-            (Reply::Error(text), _) if is_refusal_to_talk(&text) => Ok(Reply::Error(text).into()),
-            (Reply::Error(_), Call::Command(words)) if access.is_upgrading || !access.has_password() => {
-                line.call_last_release(access, &words).await.map(Outcome::from)
-            }
-            (Reply::Error(text), _) if text.starts_with("ERR unknown subcommand") => {
-                Ok(Reply::Error(REFUSED.into()).into())
-            }
-            (Reply::Error(text), _) => Ok(Reply::Error(text).into()),
-            (other, _) => Err(CallError::ForeignReply { address: address.into(), other }),
+        match challenge {
+            Reply::Bulk(challenge) => line.call_signed(access, &challenge, call, secret).await,
+            Reply::Error(text) if lacks_signed_calls(&text) => Err(CallError::Outdated { address: address.into() }),
+            Reply::Error(text) => Ok(Reply::Error(text).into()),
+            other => Err(CallError::ForeignReply { address: address.into(), other }),
         }
     };
     tokio::time::timeout(timeout, talk).await.map_err(|_| {
@@ -79,9 +73,15 @@ pub(super) async fn send(
     })?
 }
 
-/// What a node says to a connection that it does not take, before it closes it.
-pub(super) fn is_refusal_to_talk(text: &str) -> bool {
-    text.starts_with("DENIED") || text.starts_with("ERR max number of clients") || text == NEEDS_TLS
+/// Whether this error, as the reply to the request for a challenge, is that of a version without signed calls.
+fn lacks_signed_calls(text: &str) -> bool {
+    text.starts_with("ERR unknown subcommand") || text.starts_with("NOAUTH")
+}
+
+fn request(args: &[&[u8]]) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    encode_request(&mut bytes, args);
+    bytes
 }
 
 /// A connection to another node's client port.
@@ -130,13 +130,6 @@ impl<'a> Line<'a> {
             return Ok(Outcome { reply, secret });
         }
         Ok(Reply::Error(REFUSED.into()).into())
-    }
-
-    async fn call_last_release(&mut self, access: &Access, words: &[String]) -> Result<Reply, CallError> {
-        for login in access.login() {
-            self.ask(&login).await?;
-        }
-        self.ask(&request(&Vec::from_iter(words.iter().map(String::as_bytes)))).await
     }
 
     async fn ask(&mut self, request: &[u8]) -> Result<Reply, CallError> {

@@ -39,9 +39,11 @@ pub(crate) enum CallError {
     Incompatible { address: String, why: String },
     #[error(
         "{address} and this node have no password in common. Set the same requirepass on all nodes, or the same masterauth with a \
-         masteruser that has +carousel|addnode. A node of version 0.6 cannot prove a password: upgrade it, or run add-node there"
+         masteruser that has +carousel|addnode"
     )]
     Login { address: String },
+    #[error("{address} {}", migrate::advice_on_callee())]
+    Outdated { address: String },
     #[error("{address} is in protected mode: set requirepass, the same on all nodes, or protected-mode no")]
     Protected { address: String },
     #[error("{address} is still loading its data. Try again later")]

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::without_code;
 use crate::membership::access::Access;
-use crate::membership::call::{call_within, is_refusal_to_talk, send};
+use crate::membership::call::{call_within, send};
 use crate::membership::error::CallError;
 use crate::membership::signed::Call;
 use crate::tasks::join_all;
@@ -27,8 +27,7 @@ pub struct Probe {
     pub carousel_version: String,
     /// The oldest peer protocol that it speaks.
     pub peer_protocol: u16,
-    /// The newest one; 0 if it speaks only one.
-    #[serde(default)]
+    /// The newest one.
     pub(crate) peer_protocol_max: u16,
     /// Node id, 40 hex digits.
     pub id: String,
@@ -51,37 +50,26 @@ pub struct Probe {
     /// How many numbered databases it has.
     pub databases: u16,
     /// Its `cluster-announce-ip`.
-    #[serde(default)]
     pub(crate) announced_host: String,
     /// Its `cluster-announce-port`.
-    #[serde(default)]
     pub(crate) announced_port: u16,
     /// Bytes of the keys and values that it holds.
-    #[serde(default)]
     pub(crate) bytes: u64,
     /// Bytes that its `maxmemory` leaves for them; 0 for no limit.
-    #[serde(default)]
     pub(crate) bytes_max: u64,
     /// Its data directory is a member's, even if it does not know of which cluster.
-    #[serde(default)]
     pub(crate) was_member: bool,
     /// A cluster has called it as one of its members, which it is not.
-    #[serde(default)]
     pub(crate) has_wrong_identity: bool,
     /// The slots that it got from `CLUSTER ADDSLOTS` as a lone node.
-    #[serde(default)]
     pub(crate) claimed_slots: Vec<SlotRange>,
     /// The slots that it leads beyond those, if it got any.
-    #[serde(default)]
     pub(crate) unclaimed_slots: Vec<SlotRange>,
     /// It has been removed from its cluster.
-    #[serde(default)]
     pub(crate) is_removed: bool,
     /// The settings that it offers to a new cluster, by name.
-    #[serde(default)]
     pub(crate) settings: BTreeMap<String, String>,
     /// Whether the node uses the secret that its cluster makes, and none from a file.
-    #[serde(default)]
     pub(crate) takes_secret: bool,
 }
 
@@ -102,7 +90,7 @@ pub(crate) async fn probe(address: &str, access: &Access) -> Result<Probe, CallE
             CallError::Loading { address: address.into() }
         } else if text == NEEDS_TLS {
             CallError::NeedsTls { address: address.into() }
-        } else if is_refusal_to_talk(&text) {
+        } else if text.starts_with("ERR max number of clients") {
             CallError::MaxClients { address: address.into() }
         } else {
             CallError::ForeignError { address: address.into(), text }
@@ -122,7 +110,7 @@ pub(crate) async fn has_joined(address: &str, access: &Access) -> bool {
 }
 
 fn is_login_refused(text: &str) -> bool {
-    ["NOAUTH", "WRONGPASS", "NOPERM"].iter().any(|code| text.starts_with(code))
+    ["WRONGPASS", "NOPERM"].iter().any(|code| text.starts_with(code))
 }
 
 fn read_probe(json: &[u8]) -> Result<Probe, String> {
@@ -198,17 +186,15 @@ mod tests {
 
     #[tokio::test]
     async fn a_node_that_turns_others_away_is_told_from_something_else() {
+        let outdated = carousel_cluster::config::migrate::advice_on_callee();
         for (said, why) in [
             (
                 carousel_settings::DENIED,
                 "is in protected mode: set requirepass, the same on all nodes, or protected-mode no",
             ),
             ("ERR max number of clients reached", "has reached maxclients. Raise it, or try again"),
-            (
-                "NOAUTH Authentication required.",
-                "and this node have no password in common. Set the same requirepass on all nodes, or the same masterauth with a \
-                 masteruser that has +carousel|addnode. A node of version 0.6 cannot prove a password: upgrade it, or run add-node there",
-            ),
+            ("NOAUTH Authentication required.", &outdated),
+            ("ERR unknown subcommand 'NODECALL'", &outdated),
             ("ERR unknown command", "is not a Carousel node: it answered 'ERR unknown command'"),
         ] {
             for password in ["", "secret"] {
@@ -219,10 +205,7 @@ mod tests {
                 let address = listener.local_addr().unwrap().to_string();
                 let serve = async {
                     let (mut stream, _) = listener.accept().await.unwrap();
-                    let line = format!("-{said}\r\n");
-                    // Whoever is turned away gets one line, whatever it asked.
-                    let times = if is_refusal_to_talk(said) { 1 } else { 2 };
-                    stream.write_all(line.repeat(times).as_bytes()).await.unwrap();
+                    stream.write_all(format!("-{said}\r\n").as_bytes()).await.unwrap();
                     stream
                 };
                 let (fault, _stream) = tokio::join!(probe(&address, &access), serve);

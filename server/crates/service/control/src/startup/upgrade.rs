@@ -88,7 +88,7 @@ impl Control {
 pub(crate) fn check_newcomer(state: &ClusterState, address: &str, probe: &Probe) -> Result<(), JoinError> {
     let needed = if state.cluster_id.is_some() { state.peer_version() } else { PEER_VERSION };
     let oldest = probe.peer_protocol;
-    let newest = probe.peer_protocol.max(probe.peer_protocol_max);
+    let newest = probe.peer_protocol_max;
     if newest < needed {
         return Err(JoinError::TooOld { address: address.into(), newest, needed });
     }
@@ -113,10 +113,10 @@ mod tests {
             check_newcomer(state, "a:1", &Probe { peer_protocol, peer_protocol_max, ..Probe::default() })
                 .map_err(|error| error.to_string())
         };
-        assert_eq!(check(&cluster(Some(10)), 2, 10), Ok(()));
-        assert_eq!(check(&cluster(Some(10)), 10, 11), Ok(()));
-        assert!(check(&cluster(Some(10)), 11, 12).unwrap_err().ends_with("Upgrade the cluster first"));
-        assert!(check(&cluster(Some(10)), 2, 9).unwrap_err().ends_with("Upgrade that node first"));
-        assert!(check(&ClusterState::default(), 2, 9).is_err(), "a new cluster uses the newest protocol");
+        assert_eq!(check(&cluster(Some(11)), 10, 11), Ok(()));
+        assert_eq!(check(&cluster(Some(11)), 11, 12), Ok(()));
+        assert!(check(&cluster(Some(11)), 12, 13).unwrap_err().ends_with("Upgrade the cluster first"));
+        assert!(check(&cluster(Some(12)), 10, 11).unwrap_err().ends_with("Upgrade that node first"));
+        assert!(check(&ClusterState::default(), 10, 11).is_err(), "a new cluster uses the newest protocol");
     }
 }

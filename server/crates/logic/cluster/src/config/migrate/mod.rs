@@ -71,6 +71,15 @@ pub fn advice_on_member(protocol: u16) -> String {
     format!("{}. Restart it with this version: the cluster has no way back", both_versions(protocol))
 }
 
+/// The same for a node that does not understand a signed call on its client port, and so does not tell its version.
+pub fn advice_on_callee() -> String {
+    let own = env!("CARGO_PKG_VERSION");
+    format!(
+        "is not a Carousel node, or is of version 0.6.0 or older, but this node is version {own} and needs {LAST_RELEASE} or later. \
+         Upgrade that node first"
+    )
+}
+
 fn both_versions(protocol: u16) -> String {
     let own = env!("CARGO_PKG_VERSION");
     format!(

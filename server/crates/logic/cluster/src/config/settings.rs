@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use carousel_protocol::NodeId;
 use serde::{Deserialize, Serialize};
 
-use super::ClusterState;
+use super::{ClusterState, migrate};
 
 /// How many edits of each setting are remembered.
 const TAKEN_LINES_MAX: usize = 16;
@@ -51,7 +51,7 @@ impl ClusterState {
     /// The stored settings, by name.
     pub fn stored_settings(&self) -> impl Iterator<Item = (&str, StoredSetting)> {
         let stored = self.settings.iter().map(|(name, stored)| (name.as_str(), stored.clone()));
-        stored.chain(self.password_of_last_release())
+        stored.chain(migrate::implied_password(self))
     }
 
     /// The last edit that has given a setting this value.
@@ -62,13 +62,6 @@ impl ClusterState {
     /// Whether the cluster has taken the same edit already.
     pub fn has_taken(&self, edit: &LineEdit) -> bool {
         self.last_taken_line(&edit.name, &edit.value).is_some_and(|taken| taken.version > edit.since)
-    }
-
-    /// Under `server-scope cluster`, the last release keeps the password in the user `default`, and ignores the nodes' `requirepass`.
-    pub(super) fn password_of_last_release(&self) -> Option<(&'static str, StoredSetting)> {
-        let scope = self.settings.get("server-scope").filter(|scope| scope.value == "cluster")?;
-        let none = StoredSetting { value: String::new(), version: scope.version };
-        (!self.is_upgraded()).then_some(("requirepass", none))
     }
 
     pub(super) fn change_settings(&mut self, edits: &SettingEdits) {

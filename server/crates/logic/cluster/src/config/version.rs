@@ -3,11 +3,11 @@
 //! A build speaks the protocol of the last release, and its own if that is newer. A cluster uses one of them, and its members send
 //! nothing that a later one added. The config group's leader raises the protocol once every member speaks the new one. It never falls.
 
-use super::ClusterState;
+use super::{ClusterState, migrate};
 
 /// The newest peer protocol that this build speaks.
 pub const PEER_VERSION: u16 = 11;
-/// The oldest one: that of the last release. [`super::migrate`] brings an older cluster up to it.
+/// The oldest one: that of the last release. [`migrate`] brings an older cluster up to it.
 pub const PEER_VERSION_MIN: u16 = 10;
 
 impl ClusterState {
@@ -15,20 +15,13 @@ impl ClusterState {
     /// last release.
     pub fn peer_version(&self) -> u16 {
         match self.cluster_id {
-            Some(_) => self.raised_peer_version.unwrap_or(super::migrate::UNSTORED_PROTOCOL),
+            Some(_) => self.raised_peer_version.unwrap_or(migrate::UNSTORED_PROTOCOL),
             None => PEER_VERSION_MIN,
         }
     }
 
-    /// Whether no member runs the last release any more, or can go back to it. The next release deletes the checks of this.
-    pub fn is_upgraded(&self) -> bool {
-        self.peer_version() > PEER_VERSION_MIN
-    }
-
     pub(super) fn raise_peer_version(&mut self, version: u16) {
-        if let Some((name, stored)) = self.password_of_last_release().filter(|_| version > PEER_VERSION_MIN) {
-            self.settings.insert(name.into(), stored);
-        }
+        migrate::store_implied_password(self, version);
         self.raised_peer_version = Some(self.peer_version().max(version));
     }
 }

@@ -100,8 +100,8 @@ fn a_rewrite_keeps_a_value_of_one_node_and_is_no_edit_even_if_it_is_interrupted(
 }
 
 #[test]
-fn the_password_of_the_last_release_stays_with_the_user_under_its_cluster_scope() {
-    let mut state = ClusterState { raised_peer_version: Some(PEER_VERSION - 1), ..cluster() };
+fn the_password_of_0_6_0_stays_with_the_user_under_its_cluster_scope() {
+    let mut state = ClusterState { raised_peer_version: Some(10), ..cluster() };
     command(&mut state, "server-scope", "cluster");
     for _ in 0..2 {
         let mut node = start(None, &[("requirepass", "old")]);

@@ -4,9 +4,11 @@
 //! members that lag, so this holds on every node. The state that results may be [outdated](is_outdated). A node serves nothing in such
 //! a state: it only takes part in the config group, until the leader has committed the [entries](next_entry) that end it.
 
+mod password;
 mod relocation;
 mod snapshots;
 
+pub(super) use password::{implied_password, store_implied_password};
 pub(super) use relocation::Relocation;
 pub use relocation::RelocationChange;
 pub use snapshots::decode_snapshot;

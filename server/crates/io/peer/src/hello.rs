@@ -26,8 +26,8 @@ use super::HELLO_BYTES_MAX;
 pub const MAGIC: [u8; 4] = *b"CRSL";
 /// The newest version of what follows on the connection.
 pub const VERSION: u16 = PEER_VERSION;
-/// What a node of the last release states while it knows no cluster.
-const VERSION_WITHOUT_CLUSTER: u16 = 2;
+/// What a node of the last release states while it knows no cluster: the oldest protocol that it speaks.
+const LONE_VERSION_OF_LAST_RELEASE: u16 = PEER_VERSION_MIN - 1;
 /// Bytes before the body.
 pub(crate) const PRELUDE_BYTES: usize = 8;
 
@@ -245,7 +245,7 @@ fn decode_body(version: u16, body: &[u8]) -> Result<Hello, HelloError> {
         Ok(_) | Err(_) => None,
     };
     let knows_no_cluster = matches!(hello, Some(Hello::Rpc(RpcHello { member_at: None, .. })));
-    if version >= PEER_VERSION_MIN || version == VERSION_WITHOUT_CLUSTER && knows_no_cluster {
+    if version >= PEER_VERSION_MIN || version == LONE_VERSION_OF_LAST_RELEASE && knows_no_cluster {
         return hello.ok_or(HelloError::Body);
     }
     Err(HelloError::Outdated { theirs: version, caller: hello.as_ref().map(Hello::caller) })
@@ -310,9 +310,9 @@ mod tests {
         };
         let spoken = Vec::from_iter(PEER_VERSION_MIN..=VERSION);
         assert_eq!(accepted(&member), spoken);
-        assert_eq!(accepted(&Hello::Rpc(lone)), [&[2], &spoken[..]].concat());
+        assert_eq!(accepted(&Hello::Rpc(lone)), [&[PEER_VERSION_MIN - 1], &spoken[..]].concat());
         let caller = Some(NodeId([1; 20]));
-        assert_eq!(Hello::decode(&member.encode_as(9)), Err(HelloError::Outdated { theirs: 9, caller }));
+        assert_eq!(Hello::decode(&member.encode_as(10)), Err(HelloError::Outdated { theirs: 10, caller }));
     }
 
     #[test]

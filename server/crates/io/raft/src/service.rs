@@ -41,7 +41,10 @@ impl RpcService for Service {
 
     fn note_caller(&self, hello: &RpcHello, source: IpAddr) {
         if let Some(core) = self.core.upgrade() {
-            core.addresses().note_protocol(hello.from, None);
+            // An outdated member's other hellos are accepted, because they look like those of a lone node of the last release.
+            if hello.member_at.is_some() {
+                core.addresses().note_protocol(hello.from, None);
+            }
             core.note_caller(hello, source);
         }
     }

@@ -6,9 +6,9 @@
 use super::{ClusterState, migrate};
 
 /// The newest peer protocol that this build speaks.
-pub const PEER_VERSION: u16 = 11;
+pub const PEER_VERSION: u16 = 12;
 /// The oldest one: that of the last release. [`migrate`] brings an older cluster up to it.
-pub const PEER_VERSION_MIN: u16 = 10;
+pub const PEER_VERSION_MIN: u16 = 11;
 
 impl ClusterState {
     /// The peer protocol that the cluster uses. [`PEER_VERSION_MIN`] on a lone node, which may be about to join a cluster of the

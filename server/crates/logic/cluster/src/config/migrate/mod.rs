@@ -18,7 +18,7 @@ use super::{ClusterState, ConfigCommand, DatabaseChange, PEER_VERSION_MIN};
 /// The protocol of a cluster that has stored none.
 pub(super) const UNSTORED_PROTOCOL: u16 = 2;
 /// The release whose newest protocol is [`PEER_VERSION_MIN`].
-pub(crate) const LAST_RELEASE: &str = "0.6.0";
+pub(crate) const LAST_RELEASE: &str = "0.7.0";
 
 /// Whether a node must wait for [`next_entry`] before it loads its data.
 pub fn is_outdated(state: &ClusterState) -> bool {
@@ -54,6 +54,7 @@ pub fn describe(protocol: u16) -> String {
         7 => "0.3.0",
         8 => "0.4.0",
         9 => "0.5.0",
+        10 => "0.6.0",
         _ => LAST_RELEASE,
     };
     format!("version {release} (peer protocol {protocol})")
@@ -63,7 +64,7 @@ pub fn describe(protocol: u16) -> String {
 pub fn advice(protocol: u16) -> String {
     format!(
         "{}. Either stop all nodes, and start them all with this version. Or, while this node's cluster still uses the old protocol, \
-         put the old version back and first upgrade one node at a time to release {LAST_RELEASE}",
+         put the old version back and first upgrade one node at a time, through each release, until all members run {LAST_RELEASE}",
         both_versions(protocol)
     )
 }
@@ -85,7 +86,7 @@ pub fn advice_on_callee() -> String {
 fn both_versions(protocol: u16) -> String {
     let own = env!("CARGO_PKG_VERSION");
     format!(
-        "is of {}, but this node is version {own} and needs peer protocol {PEER_VERSION_MIN}",
+        "is of {}, but this node is version {own} and needs peer protocol {PEER_VERSION_MIN} or later",
         describe(protocol)
     )
 }
@@ -111,9 +112,9 @@ mod tests {
 
     #[test]
     fn the_advice_names_both_versions_and_both_ways() {
-        let text = advice(9);
+        let text = advice(10);
         for part in
-            ["0.5.0 (peer protocol 9)", env!("CARGO_PKG_VERSION"), "stop all nodes", "one node at a time"]
+            ["0.6.0 (peer protocol 10)", env!("CARGO_PKG_VERSION"), "stop all nodes", "one node at a time"]
         {
             assert!(text.contains(part), "{text}");
         }

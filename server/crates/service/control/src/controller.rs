@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use carousel_cluster::config::{ConfigCommand, ConfigReply};
 use carousel_cluster::controller::{
-    Acks, Action, Condition, Controller, Event, Grant, Leadership, LocalNode, Purpose, RESIGN_PAUSE_NS,
+    Action, Controller, Event, Grant, Leadership, LocalNode, Purpose, RESIGN_PAUSE_NS,
     Renewal, SealReply, Ticket,
 };
 use carousel_node::ToShard;
@@ -202,15 +202,7 @@ impl Driver {
             Action::Renew { to, sent_ns, renewal } => {
                 // A later grant would have expired on arrival.
                 let lease = Duration::from_millis(self.control.view.settings().failover_timeout_ms.into());
-                let request = match renewal.condition.clone() {
-                    condition if condition == Condition::default() => NodeRequest::Renew(renewal),
-                    condition if condition.acks == Acks::default() => {
-                        NodeRequest::RenewWith(renewal, condition)
-                    }
-                    condition => {
-                        NodeRequest::RenewWithAcks { renewal, acks: condition.acks.clone(), condition }
-                    }
-                };
+                let request = NodeRequest::RenewWithAcks(renewal);
                 self.spawn(async move {
                     match ask(&group, to, &request, lease).await {
                         Ok(NodeReply::Granted(grant)) => Some(Event::Granted { sent_ns, grant: grant? }),

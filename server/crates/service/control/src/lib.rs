@@ -13,6 +13,7 @@ mod controller;
 mod dispatch;
 mod error;
 mod healing;
+mod last_release;
 mod listen;
 mod membership;
 mod mode_change;

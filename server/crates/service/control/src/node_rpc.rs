@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use carousel_cluster::config::{PEER_VERSION, SlotRange};
-use carousel_cluster::controller::{Acks, Condition, Grant, Renewal, SealReply};
+use carousel_cluster::controller::{Grant, Renewal, SealReply};
 use carousel_cluster::successor::Gap;
 use carousel_node::health::Problem;
 use carousel_node::liveness::ShardLiveness;
@@ -22,6 +22,7 @@ use tokio::sync::mpsc;
 
 use crate::controller::Input;
 use crate::healing::witnesses::{LogEnds, Witness};
+use crate::last_release::{BareCondition, BareRenewal};
 use crate::persistence::stored_moments::StoredMoments;
 use crate::report::activity::full_bytes;
 use crate::report::activity::{Activity, activity_here};
@@ -38,8 +39,8 @@ pub enum NodeRequest {
     Retired0(Retired),
     /// How much do you hold?
     Stats,
-    /// To the config leader: extend my lease.
-    Renew(Renewal),
+    /// As [`Self::RenewWithAcks`], from a healthy node of the last release.
+    Renew(BareRenewal),
     #[doc(hidden)]
     Retired3(Retired),
     /// Which version of the cluster's state are your function libraries from?
@@ -60,8 +61,8 @@ pub enum NodeRequest {
     Cut(CutAttempt, u8),
     /// Report what is hot or big.
     Usage(Question),
-    /// As [`Self::Renew`], from a node that has something to report.
-    RenewWith(Renewal, Condition),
+    /// As [`Self::RenewWithAcks`], from a node of the last release whose acknowledgements are on time.
+    RenewWith(BareRenewal, BareCondition),
     /// Promise to refuse everything below this epoch for these inclusive ranges of slots. Report them, and what your copies may lack.
     SealWithGap(Epoch, Vec<(SlotId, SlotId)>),
     /// What is wrong with you?
@@ -70,15 +71,8 @@ pub enum NodeRequest {
     SafeWithoutMe,
     /// How large are your copies, with their indexes?
     Footprints,
-    /// As [`Self::RenewWith`], from a node with late acknowledgements.
-    RenewWithAcks {
-        /// The request.
-        renewal: Renewal,
-        /// The node's disk and links.
-        condition: Condition,
-        /// The part of the condition that is not encoded with it.
-        acks: Acks,
-    },
+    /// To the config leader: extend my lease.
+    RenewWithAcks(Renewal),
     /// Remember how far my logs may have been acknowledged.
     NoteLogEnds(LogEnds),
     /// What did I last tell you of my logs?
@@ -133,7 +127,7 @@ pub enum NodeReply {
     Stats(NodeStats),
     /// The question came from another version.
     NotUnderstood(String),
-    /// To [`NodeRequest::Renew`]; `None` if the lease is refused.
+    /// To [`NodeRequest::RenewWithAcks`]; `None` if the lease is refused.
     Granted(Option<Grant>),
     /// To [`NodeRequest::Subscriptions`]; false if it is refused.
     Published(bool),
@@ -252,13 +246,9 @@ pub(super) fn node_handler(
             let (view, shards, usage, controller, witness) = &*shared;
             encode(&match postcard::from_bytes(&bytes) {
                 Ok(NodeRequest::Stats) => NodeReply::Stats(stats_here(view, shards).await),
-                Ok(NodeRequest::Renew(renewal)) => renew(controller, renewal).await,
-                Ok(NodeRequest::RenewWith(renewal, condition)) => {
-                    renew(controller, Renewal { condition, ..renewal }).await
-                }
-                Ok(NodeRequest::RenewWithAcks { renewal, condition, acks }) => {
-                    renew(controller, Renewal { condition: Condition { acks, ..condition }, ..renewal }).await
-                }
+                Ok(NodeRequest::RenewWithAcks(renewal)) => renew(controller, renewal).await,
+                Ok(NodeRequest::Renew(renewal)) => renew(controller, renewal.with(BareCondition::default())).await,
+                Ok(NodeRequest::RenewWith(renewal, condition)) => renew(controller, renewal.with(condition)).await,
                 Ok(NodeRequest::NoteLogEnds(ends)) => {
                     witness.note(&view.map().state, from, ends);
                     NodeReply::Noted

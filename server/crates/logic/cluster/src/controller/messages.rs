@@ -194,8 +194,7 @@ pub struct Renewal {
     pub incarnation: Incarnation,
     /// Its shards that need no lease because they have failed, in order.
     pub failed_shards: Vec<ShardId>,
-    /// Its disk and its links. It is sent beside the renewal.
-    #[serde(skip)]
+    /// Its disk and its links.
     pub condition: Condition,
 }
 
@@ -210,8 +209,7 @@ pub struct Condition {
     pub lacks_writes: bool,
     /// Some of its copies have not caught up with a primary that is up.
     pub is_behind: bool,
-    /// How its writes fare. It is sent beside the condition.
-    #[serde(skip)]
+    /// How its writes fare.
     pub acks: Acks,
 }
 

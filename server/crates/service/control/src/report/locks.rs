@@ -14,8 +14,8 @@ use carousel_protocol::{Database, NodeId, SlotId};
 use carousel_shard::{CommitWaitState, Shard};
 use serde::{Deserialize, Serialize};
 
-use super::lock_wire::SentListing;
 use crate::error::Result;
+use crate::last_release::SentListing;
 use crate::node_rpc::{NodeReply, NodeRequest, ask};
 use crate::run::Control;
 use crate::tasks::join_all;
@@ -32,19 +32,19 @@ const ENTRIES_MAX: usize = 2048;
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(from = "SentListing", into = "SentListing")]
 pub struct Listing {
-    pub(super) locks: Vec<Found>,
+    pub(crate) locks: Vec<Found>,
     /// The cursor from which locks may be lacking.
-    pub(super) stop: Option<u64>,
+    pub(crate) stop: Option<u64>,
     /// The slots of which these shards are the primary.
-    pub(super) led: Vec<SlotId>,
+    pub(crate) led: Vec<SlotId>,
 }
 
 #[derive(Clone, PartialEq, Debug)]
-pub(super) struct Found {
+pub(crate) struct Found {
     /// The cursor of the step that has found it.
-    pub(super) cursor: u64,
-    pub(super) name: Vec<u8>,
-    pub(super) lock: ListedLock,
+    pub(crate) cursor: u64,
+    pub(crate) name: Vec<u8>,
+    pub(crate) lock: ListedLock,
 }
 
 impl Listing {

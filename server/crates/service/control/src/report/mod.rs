@@ -7,7 +7,6 @@ pub(crate) mod databases;
 pub(crate) mod durability;
 pub(crate) mod inspect;
 pub(crate) mod local_reads;
-mod lock_wire;
 pub(crate) mod locks;
 pub(crate) mod memory;
 pub(crate) mod notes;

@@ -6,10 +6,10 @@ use carousel_protocol::SlotId;
 use carousel_protocol::locks::{ListedEntry, ListedLock};
 use serde::{Deserialize, Serialize};
 
-use super::locks::{Found, Listing};
+use crate::report::locks::{Found, Listing};
 
 #[derive(Serialize, Deserialize)]
-pub(super) struct SentListing {
+pub struct SentListing {
     locks: Vec<SentLock>,
     stop: Option<u64>,
     led: Vec<SlotId>,

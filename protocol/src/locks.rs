@@ -20,6 +20,7 @@ pub struct LockPage {
 }
 
 /// A lock that has a holder.
+// Other nodes decode this and `ListedEntry` by position, so a new field needs a new peer protocol.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ListedLock {

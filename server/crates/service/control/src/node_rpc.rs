@@ -22,11 +22,12 @@ use tokio::sync::mpsc;
 
 use crate::controller::Input;
 use crate::healing::witnesses::{LogEnds, Witness};
-use crate::last_release::{BareCondition, BareRenewal};
+use crate::last_release::{BareCondition, BareRenewal, SentListing};
 use crate::persistence::stored_moments::StoredMoments;
 use crate::report::activity::full_bytes;
 use crate::report::activity::{Activity, activity_here};
 use crate::report::durability::DiskReport;
+use crate::report::locks::{Listing, listing_here};
 use crate::report::prefixes::sharing;
 use crate::report::presence::Presence;
 use crate::report::usage::{Answer, Question, Usage};
@@ -91,7 +92,7 @@ pub enum NodeRequest {
     OutOfMemory,
     /// Report the prefixes of your keys, and whether any has one of these.
     Prefixes(Vec<String>),
-    /// List the locks of your primary slots.
+    /// As [`Self::ListLocks`], in a cluster that uses the protocol of the last release.
     Locks {
         /// Where to start.
         cursor: u64,
@@ -116,6 +117,13 @@ pub enum NodeRequest {
     StoredMoments(StoredMoments),
     /// Where is your console, have you just started, and are you a standby?
     Presence,
+    /// List the locks of your primary slots.
+    ListLocks {
+        /// Where to start.
+        cursor: u64,
+        /// How many locks are enough.
+        count: usize,
+    },
 }
 
 /// The answer.
@@ -172,7 +180,7 @@ pub enum NodeReply {
     /// To [`NodeRequest::Prefixes`].
     Prefixes(crate::report::prefixes::AllFindings),
     /// To [`NodeRequest::Locks`]; `None` if a shard did not answer.
-    Locks(Option<crate::report::locks::Listing>),
+    Locks(Option<SentListing>),
     /// To [`NodeRequest::IsStopping`].
     IsStopping(bool),
     /// To [`NodeRequest::ShardingCosts`].
@@ -189,6 +197,8 @@ pub enum NodeReply {
     StoredMoments(StoredMoments),
     /// To [`NodeRequest::Presence`].
     Presence(Presence),
+    /// To [`NodeRequest::ListLocks`]; `None` if a shard did not answer.
+    ListedLocks(Option<Listing>),
 }
 
 /// The sum of [`carousel_shard::view::Stats::slots_safe_without`] over a node's shards.
@@ -288,8 +298,11 @@ pub(super) fn node_handler(
                 Ok(NodeRequest::LearnPrefixUses(all)) => {
                     NodeReply::LearntPrefixUses(sharing::learn(view, shards, all).await)
                 }
+                Ok(NodeRequest::ListLocks { cursor, count }) => {
+                    NodeReply::ListedLocks(listing_here(shards, cursor, count).await)
+                }
                 Ok(NodeRequest::Locks { cursor, count }) => {
-                    NodeReply::Locks(crate::report::locks::listing_here(shards, cursor, count).await)
+                    NodeReply::Locks(listing_here(shards, cursor, count).await.map(SentListing::from))
                 }
                 Ok(NodeRequest::LastLogEnds) => NodeReply::LastLogEnds(witness.last_of(from)),
                 Ok(NodeRequest::SealWithGap(epoch, slots)) => {

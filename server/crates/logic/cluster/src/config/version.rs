@@ -2,6 +2,8 @@
 //!
 //! A build speaks the protocol of the last release, and its own if that is newer. A cluster uses one of them, and its members send
 //! nothing that a later one added. The config group's leader raises the protocol once every member speaks the new one. It never falls.
+//!
+//! Each check of the new protocol is a named method here. The next release deletes them.
 
 use super::{ClusterState, migrate};
 
@@ -18,6 +20,11 @@ impl ClusterState {
             Some(_) => self.raised_peer_version.unwrap_or(migrate::UNSTORED_PROTOCOL),
             None => PEER_VERSION_MIN,
         }
+    }
+
+    /// Whether members send a listing of locks as it is, and not in the form of the last release.
+    pub fn sends_whole_listings(&self) -> bool {
+        self.peer_version() >= 12
     }
 
     pub(super) fn raise_peer_version(&mut self, version: u16) {

@@ -1,4 +1,4 @@
-//! How a [`Listing`] travels between nodes.
+//! How a [`Listing`] travels between nodes in protocol 11.
 //!
 //! The locks and their entries come first, without their details. The details follow the whole listing.
 
@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::report::locks::{Found, Listing};
 
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct SentListing {
     locks: Vec<SentLock>,
     stop: Option<u64>,
@@ -17,7 +17,7 @@ pub struct SentListing {
     details: Option<Vec<LockDetails>>,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 struct SentLock {
     cursor: u64,
     name: Vec<u8>,
@@ -29,7 +29,7 @@ struct SentLock {
     waiters: Vec<SentEntry>,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 struct SentEntry {
     token: u64,
     session: String,
@@ -39,14 +39,14 @@ struct SentEntry {
     is_revoked: bool,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 struct LockDetails {
     held_ms: Option<u64>,
     /// Of the holders, and then of the waiters.
     entries: Vec<EntryDetails>,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 struct EntryDetails {
     age_ms: Option<u64>,
     address: Option<String>,
@@ -142,14 +142,15 @@ mod tests {
 
     #[test]
     fn a_listing_has_its_details_behind_the_first_fields() {
-        let mut listing: Listing = postcard::from_bytes(&[FIRST_FIELDS, &[0]].concat()).unwrap();
+        let decode = |bytes: &[u8]| Listing::from(postcard::from_bytes::<SentListing>(bytes).unwrap());
+        let mut listing = decode(&[FIRST_FIELDS, &[0]].concat());
         let lock = &mut listing.locks[0].lock;
         assert_eq!((lock.holders[0].token, lock.holders[0].ttl_ms, lock.held_ms), (9, 100, None));
         lock.held_ms = Some(5);
         lock.holders[0].host = Some("web-1".into());
 
-        let sent = postcard::to_stdvec(&listing).unwrap();
+        let sent = postcard::to_stdvec(&SentListing::from(listing.clone())).unwrap();
         assert!(sent.starts_with(FIRST_FIELDS));
-        assert_eq!(postcard::from_bytes::<Listing>(&sent).unwrap(), listing);
+        assert_eq!(decode(&sent), listing);
     }
 }

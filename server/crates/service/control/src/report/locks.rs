@@ -15,7 +15,6 @@ use carousel_shard::{CommitWaitState, Shard};
 use serde::{Deserialize, Serialize};
 
 use crate::error::Result;
-use crate::last_release::SentListing;
 use crate::node_rpc::{NodeReply, NodeRequest, ask};
 use crate::run::Control;
 use crate::tasks::join_all;
@@ -30,7 +29,6 @@ const ENTRIES_MAX: usize = 2048;
 
 /// What some shards have listed.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
-#[serde(from = "SentListing", into = "SentListing")]
 pub struct Listing {
     pub(crate) locks: Vec<Found>,
     /// The cursor from which locks may be lacking.
@@ -39,7 +37,7 @@ pub struct Listing {
     pub(crate) led: Vec<SlotId>,
 }
 
-#[derive(Clone, PartialEq, Debug)]
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub(crate) struct Found {
     /// The cursor of the step that has found it.
     pub(crate) cursor: u64,
@@ -155,9 +153,14 @@ impl Control {
         if self.view.map().unreachable.contains(&node) {
             return None;
         }
-        let question = NodeRequest::Locks { cursor, count };
+        let question = if self.view.map().state.sends_whole_listings() {
+            NodeRequest::ListLocks { cursor, count }
+        } else {
+            NodeRequest::Locks { cursor, count }
+        };
         match tokio::time::timeout(2 * TIMEOUT, ask(&self.group, node, &question, 2 * TIMEOUT)).await {
-            Ok(Ok(NodeReply::Locks(listing))) => listing,
+            Ok(Ok(NodeReply::ListedLocks(listing))) => listing,
+            Ok(Ok(NodeReply::Locks(sent))) => sent.map(Listing::from),
             _ => None,
         }
     }

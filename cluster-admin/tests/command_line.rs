@@ -131,7 +131,7 @@ fn a_node_that_is_not_there_is_one_line_with_what_to_do() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_old_node_is_named_with_both_versions_and_gets_no_request() {
-    let server = MockServer::start(|_| Act::bulk(b"carousel_version:0.5.0\r\n")).await;
+    let server = MockServer::start(|_| Act::bulk(b"carousel_version:0.6.0\r\n")).await;
     let address = server.address().to_string();
     for words in
         [&["rebalance"][..], &["config", "get"], &["locks"], &["database", "list"], &["create", &address]]
@@ -139,7 +139,7 @@ async fn an_old_node_is_named_with_both_versions_and_gets_no_request() {
         let output = run(&[&["--node", &address], words].concat());
         let (_, err) = texts(&output);
         assert_eq!((output.status.code(), err.lines().count()), (Some(1), 1), "{words:?}: {err}");
-        assert!(err.contains("runs Carousel 0.5.0") && err.contains("0.6.0 or later"), "{words:?}: {err}");
+        assert!(err.contains("runs Carousel 0.6.0") && err.contains("0.7.0 or later"), "{words:?}: {err}");
     }
     assert!(server.seen().iter().all(|seen| seen.words == "INFO server"));
 

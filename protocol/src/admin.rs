@@ -200,7 +200,7 @@ pub struct HealthReport {
     /// Members, slots and replication.
     #[serde(flatten)]
     pub report: StatusReport,
-    /// The code of each of [`Status::notes`], in their order. Version 0.6.0 sends none.
+    /// The code of each of [`Status::notes`], in their order. `status` also reads older nodes, which send none.
     #[serde(default)]
     pub note_codes: Vec<NoteCode>,
     /// Ids of the nodes that acknowledge no more writes, because a log has failed.
@@ -327,7 +327,7 @@ pub struct NodeProblem {
     pub kind: String,
     /// A line for the operator, with the node's address.
     pub text: String,
-    /// What to do. Version 0.6.0 has that in `text`.
+    /// What to do. `status` also reads older nodes, which have that in `text`.
     #[serde(default)]
     pub remedy: String,
     /// The id of a member that this node cannot reach, although other nodes do.
@@ -379,12 +379,6 @@ pub struct Databases {
     pub is_standalone: bool,
     /// Lines for the operator.
     pub notes: Vec<String>,
-    /// Always true. The tools of version 0.6.0 read it.
-    #[serde(default)]
-    pub changes_online: bool,
-    /// Likewise.
-    #[serde(default)]
-    pub takes_prefixes: bool,
     /// The running change of mode.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mode_change: Option<crate::mode_change::ChangeStatus>,

@@ -14,7 +14,7 @@ const PATIENCE: Duration = Duration::from_secs(20);
 
 fn sources(shards: u16) -> Act {
     let json = format!(
-        r#"{{"id":"c","former_ids":[],"has_checks":true,"nodes":{{"":{shards}}},"databases":1,"homes":{{}}}}"#
+        r#"{{"id":"c","former_ids":[],"nodes":{{"":{shards}}},"databases":1,"homes":{{}}}}"#
     );
     Act::bulk(json.as_bytes())
 }

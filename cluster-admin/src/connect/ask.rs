@@ -291,18 +291,18 @@ mod tests {
         );
         let older =
             fault(Act::error("ERR unknown subcommand or wrong number of arguments for 'QUORUM'.")).await;
-        assert!(older.ends_with("this cluster-admin needs Carousel 0.6.0 or later"), "{older}");
+        assert!(older.ends_with("this cluster-admin needs Carousel 0.7.0 or later"), "{older}");
         assert!(fault(Act::ok()).await.starts_with("NODE answers in a way"));
         assert!(fault(Act::Drop).await.starts_with("NODE broke the connection"));
     }
 
     #[tokio::test]
-    async fn only_a_carousel_node_before_0_6_is_too_old() {
+    async fn only_a_carousel_node_before_0_7_is_too_old() {
         let info = |line: &str| Act::bulk(format!("# Server\r\n{line}\r\n").as_bytes());
         for (answer, is_too_old) in [
-            (info("carousel_version:0.5.0"), true),
+            (info("carousel_version:0.6.0"), true),
             (info("carousel_version:0.1.12"), true),
-            (info("carousel_version:0.6.0"), false),
+            (info("carousel_version:0.7.0"), false),
             (info("carousel_version:0.10.0-rc.1"), false),
             (info("carousel_version:1.0.0"), false),
             (info("redis_version:0.1.0"), false),

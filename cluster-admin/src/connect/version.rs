@@ -10,7 +10,7 @@ use carousel_protocol::text::printable;
 use super::wire::info_field;
 
 /// The major and the minor number.
-const VERSION_MIN: [u32; 2] = [0, 6];
+const VERSION_MIN: [u32; 2] = [0, 7];
 
 /// Checks the first node that a command connects to. That costs one round trip.
 #[derive(Debug, Default)]

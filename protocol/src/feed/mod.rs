@@ -96,7 +96,8 @@ pub struct Sources {
     pub id: String,
     /// The ids of the lone nodes that have become this cluster.
     pub former_ids: Vec<String>,
-    /// Always true. Programs of version 0.6.0 check their positions only then.
+    /// Always true, and never read. Programs of 0.7.0 refuse a reply without it, so the next release deletes it.
+    #[serde(default)]
     pub has_checks: bool,
     /// The members, with their numbers of shards. A lone node has an empty address.
     pub nodes: BTreeMap<String, u16>,

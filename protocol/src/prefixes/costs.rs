@@ -30,7 +30,7 @@ pub struct PrefixCost {
     pub copied_bytes: u64,
     /// Those of the requests that have got the error `LIMIT`.
     pub limit_errors: u64,
-    /// Not counted. It keeps its place in the peer protocol of the last release.
+    /// Not counted. Nodes of 0.7.0 send and expect it at this position.
     #[serde(default)]
     partial_runs: u64,
     /// The other spread prefixes of its scripts. They must return to the home together with this one.

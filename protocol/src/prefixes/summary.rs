@@ -63,8 +63,10 @@ pub struct TaggedScripts {
 pub struct PrefixUses {
     /// The digests of scripts and the names of functions.
     pub scripts: BTreeSet<String>,
-    /// This and the next are not recorded. They keep their places in the peer protocol of the last release.
+    /// This and the next are not recorded. Nodes of 0.7.0 send and expect them at these positions, and its tools require them in JSON.
+    #[serde(default)]
     fails_after_write: bool,
+    #[serde(default)]
     fails_apart_from: BTreeSet<String>,
     /// One has used a command on all keys, which it could no longer.
     pub uses_all_keys: bool,

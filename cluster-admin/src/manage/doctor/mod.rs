@@ -68,7 +68,7 @@ pub async fn run(target: &Target, args: &DoctorArgs) -> Result<Verdict> {
     );
     let mut report = Report::default();
     let nodes = observe::all(target, status, &mut report).await;
-    check_health(health, &status::judge(&all, &target.node), &mut report);
+    check_health(&status::judge(&all, &target.node), &mut report);
     report.notes.extend(super::stored_moments::lines(health));
     check_nodes(&nodes, &mut report);
     compression::check(target, &nodes, &mut report).await;
@@ -113,12 +113,7 @@ async fn settled_health(target: &Target) -> Result<WithDatabases<HealthReport>> 
 }
 
 /// Repeats what `status` finds.
-fn check_health(health: &HealthReport, judgement: &Judgement, report: &mut Report) {
-    if health.note_codes.len() < health.report.status.notes.len() {
-        let message =
-            "The notes of 'status' were not checked: the node that answers is too old to give their codes.";
-        report.problem(Kind::Health, [], message, "Ask a node that has the version of this program.");
-    }
+fn check_health(judgement: &Judgement, report: &mut Report) {
     for finding in &judgement.findings {
         if finding.severity < Severity::Warning {
             report.notes.push(format!("{}. {}", finding.text.trim_end_matches('.'), status::advice(finding)));

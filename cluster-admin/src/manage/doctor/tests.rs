@@ -146,7 +146,7 @@ fn a_note_of_status_is_judged_by_its_code_whatever_its_words() {
 
     let check = |health: &HealthReport| {
         let mut found = Report::default();
-        check_health(health, &Judgement::of(health, &[], "h:1"), &mut found);
+        check_health(&Judgement::of(health, &[], "h:1"), &mut found);
         found
     };
     let mut health = HealthReport::from(report(status(vec![node("h:1", 0, 0)], None)));
@@ -159,7 +159,4 @@ fn a_note_of_status_is_judged_by_its_code_whatever_its_words() {
     assert_eq!(problems, [(Kind::Password, "first"), (Kind::Health, "second"), (Kind::Disk, "third")]);
     assert!(found.problems[0].cure.ends_with("docs/operate/security.md"));
     assert!(found.notes[0].starts_with("fourth"));
-
-    health.note_codes.clear();
-    assert!(!check(&health).ok, "notes without codes may hide a problem");
 }

@@ -198,8 +198,6 @@ impl Control {
             silent.iter().map(|node| format!("{node} does not answer, so its keys are not counted.")),
         );
         list.notes.extend(change_note(&state).map(|note| note.text));
-        list.changes_online = true;
-        list.takes_prefixes = true;
         list.mode_change = state.databases.change.as_ref().map(|change| change.status());
         list.is_standalone = state.databases.is_standalone;
         if !list.is_standalone && !state.databases.homes.is_empty() && !self.view.settings().has_proxy_port()

@@ -20,9 +20,9 @@ export class UnavailableError extends CoordinationError {}
 /** The commands ran once or not at all, and the server cannot be asked which. */
 export class OutcomeUnknownError extends CoordinationError {}
 
-export const NEEDS_CAROUSEL = "this package needs Carousel 0.6.0 or later: the server lacks a CO.* command or option";
+export const NEEDS_CAROUSEL = "this package needs Carousel 0.7.0 or later: the server lacks a CO.* command or option";
 
-/** The server is not Carousel 0.6.0 or later. */
+/** The server is not Carousel 0.7.0 or later. */
 export class NotCarouselError extends CoordinationError {}
 
 /** The coordinator was closed. */

@@ -342,7 +342,7 @@ fn is_from_old_server(error: &str) -> bool {
 
 fn too_old(address: Address, error: &str) -> ClientError {
     let text = format!(
-        "ERR this client's coordination needs Carousel 0.6.0 or later on all nodes; the server answers: {error}"
+        "ERR this client's coordination needs Carousel 0.7.0 or later on all nodes; the server answers: {error}"
     );
     ClientError::Refused { address, text }
 }
@@ -376,7 +376,8 @@ fn lock_status(answer: (Address, Reply)) -> Result<LockStatus, ClientError> {
     })
 }
 
-/// A server of version 0.6 spares a session in a flush only with `NOFLUSH`.
+/// `NOFLUSH` states the default. Without it, a server before 0.7.0 would free the locks in a flush, and a user with only `+@coordination`
+/// cannot ask for the version.
 fn open_args(key: &[u8], ttl: Duration) -> Args {
     Args::new("CO.OPEN", key).number(ttl.as_millis()).arg("NOFLUSH")
 }

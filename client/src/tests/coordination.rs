@@ -110,7 +110,7 @@ async fn an_old_server_is_named_as_the_cause_and_gets_no_older_request() {
         let locked = Mutex::new(&Session::new(&client), "k").lock().await;
         let watched = client.co_watch(&Scope::key("k"), Revision(7), None, ms(50)).await;
         for error in [locked.unwrap_err().to_string(), watched.unwrap_err().to_string()] {
-            assert!(error.contains("needs Carousel 0.6.0 or later") && error.ends_with(refusal), "{error}");
+            assert!(error.contains("needs Carousel 0.7.0 or later") && error.ends_with(refusal), "{error}");
         }
         let count = |name: &[u8]| server.seen().iter().filter(|seen| seen.args[0] == name).count();
         assert_eq!([count(b"CO.OPEN"), count(b"CO.WATCH")], [1, 0]);

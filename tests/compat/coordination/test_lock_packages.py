@@ -119,11 +119,11 @@ def test_the_interface_of_the_node_package(lone, redis_server):
 
 def test_the_python_package_names_the_version_that_it_needs(lone):
     with outdated_relay(lone) as relay, Coordinator(redis.Redis(harness.HOST, relay.port)) as coordinator:
-        with pytest.raises(NotCarousel, match=r"0\.6\.0 or later"):
+        with pytest.raises(NotCarousel, match=r"0\.7\.0 or later"):
             coordinator.once(["INCR", "n"])
         states = coordinator.watch("absent")
         assert next(states) == []
-        with pytest.raises(NotCarousel, match=r"0\.6\.0 or later"):
+        with pytest.raises(NotCarousel, match=r"0\.7\.0 or later"):
             next(states)
 
 

@@ -325,7 +325,7 @@ for (const [library, connect] of Object.entries(libraries)) {
     });
 
     await check("a server before 0.6.0 is named as too old", async () => {
-        const tooOld = { name: "NotCarouselError", message: /0\.6\.0 or later/ };
+        const tooOld = { name: "NotCarouselError", message: /0\.7\.0 or later/ };
         const outdated = open(connect(ports.outdated));
         await assert.rejects(outdated.lock("a"), tooOld);
         const states = outdated.watch("a");

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-NEEDS_CAROUSEL = "this package needs Carousel 0.6.0 or later: the server lacks a CO.* command or option"
+NEEDS_CAROUSEL = "this package needs Carousel 0.7.0 or later: the server lacks a CO.* command or option"
 
 
 class CoordinationError(Exception):
@@ -37,7 +37,7 @@ class VersionConflict(CoordinationError):
 
 
 class NotCarousel(CoordinationError):
-    """The server is not Carousel 0.6.0 or later."""
+    """The server is not Carousel 0.7.0 or later."""
 
 
 class Closed(CoordinationError):

@@ -119,7 +119,7 @@ class ConnectionsTest extends NodeFixture {
     void aServerWithoutTheOptionsOfASessionIsNamedAsTooOld() {
         relay.rewrite = request -> request.replace("\nPID\r", "\nPI_\r");
         NotCarouselException error = assertThrows(NotCarouselException.class, () -> relayed.lock("a"));
-        assertTrue(error.getMessage().contains("0.6.0 or later"), error.getMessage());
+        assertTrue(error.getMessage().contains("0.7.0 or later"), error.getMessage());
     }
 
     @Test
@@ -130,7 +130,7 @@ class ConnectionsTest extends NodeFixture {
             watch.next();
             watch.next();
         });
-        assertTrue(error.getMessage().contains("0.6.0 or later"), error.getMessage());
+        assertTrue(error.getMessage().contains("0.7.0 or later"), error.getMessage());
     }
 
     @Test

@@ -13,9 +13,7 @@ use crate::mock::{Act, MockServer};
 const PATIENCE: Duration = Duration::from_secs(20);
 
 fn sources(shards: u16) -> Act {
-    let json = format!(
-        r#"{{"id":"c","former_ids":[],"nodes":{{"":{shards}}},"databases":1,"homes":{{}}}}"#
-    );
+    let json = format!(r#"{{"id":"c","former_ids":[],"nodes":{{"":{shards}}},"databases":1,"homes":{{}}}}"#);
     Act::bulk(json.as_bytes())
 }
 

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use carousel_cluster::config::{ConfigCommand, ConfigReply};
 use carousel_cluster::controller::{
-    Action, Controller, Event, Grant, Leadership, LocalNode, Purpose, RESIGN_PAUSE_NS,
-    Renewal, SealReply, Ticket,
+    Action, Controller, Event, Grant, Leadership, LocalNode, Purpose, RESIGN_PAUSE_NS, Renewal, SealReply,
+    Ticket,
 };
 use carousel_node::ToShard;
 use carousel_peer::patience::Patience;

@@ -257,8 +257,12 @@ pub(super) fn node_handler(
             encode(&match postcard::from_bytes(&bytes) {
                 Ok(NodeRequest::Stats) => NodeReply::Stats(stats_here(view, shards).await),
                 Ok(NodeRequest::RenewWithAcks(renewal)) => renew(controller, renewal).await,
-                Ok(NodeRequest::Renew(renewal)) => renew(controller, renewal.with(BareCondition::default())).await,
-                Ok(NodeRequest::RenewWith(renewal, condition)) => renew(controller, renewal.with(condition)).await,
+                Ok(NodeRequest::Renew(renewal)) => {
+                    renew(controller, renewal.with(BareCondition::default())).await
+                }
+                Ok(NodeRequest::RenewWith(renewal, condition)) => {
+                    renew(controller, renewal.with(condition)).await
+                }
                 Ok(NodeRequest::NoteLogEnds(ends)) => {
                     witness.note(&view.map().state, from, ends);
                     NodeReply::Noted

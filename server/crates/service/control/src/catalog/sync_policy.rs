@@ -44,7 +44,8 @@ impl Control {
     /// Keeps this member's own policy stored.
     pub(crate) async fn store_own_sync_policy(self: Arc<Self>) {
         let mut states = self.group.state();
-        let is_registered = |state: &Arc<ClusterState>| incarnation_of(state, self.me, self.process).is_some();
+        let is_registered =
+            |state: &Arc<ClusterState>| incarnation_of(state, self.me, self.process).is_some();
         let Ok(state) = states.wait_for(is_registered).await.map(|state| state.clone()) else { return };
         let own = named(&self.view.lasting().own_value(APPENDFSYNC)).unwrap_or(AppendFsync::Always);
         if own == own_policy_of(&state, self.me) {
@@ -94,9 +95,7 @@ mod tests {
             replicas: 3,
             write_quorum: 2,
         };
-        for command in
-            [create, ConfigCommand::ChangeSettings(edits)]
-        {
+        for command in [create, ConfigCommand::ChangeSettings(edits)] {
             apply(&mut state, &command);
         }
         state

@@ -38,7 +38,11 @@ mod tests {
 
     #[test]
     fn a_whole_renewal_has_the_bytes_of_the_three_parts_that_the_last_release_reads() {
-        let bare = BareRenewal { node: NodeId([1; 20]), incarnation: Incarnation(2), failed_shards: vec![ShardId(3)] };
+        let bare = BareRenewal {
+            node: NodeId([1; 20]),
+            incarnation: Incarnation(2),
+            failed_shards: vec![ShardId(3)],
+        };
         let condition = BareCondition {
             fault: Some(Fault::DiskStalled),
             unreachable: [NodeId([4; 20])].into(),

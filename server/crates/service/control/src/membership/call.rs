@@ -62,7 +62,9 @@ pub(super) async fn send(
         }
         match challenge {
             Reply::Bulk(challenge) => line.call_signed(access, &challenge, call, secret).await,
-            Reply::Error(text) if lacks_signed_calls(&text) => Err(CallError::Outdated { address: address.into() }),
+            Reply::Error(text) if lacks_signed_calls(&text) => {
+                Err(CallError::Outdated { address: address.into() })
+            }
             Reply::Error(text) => Ok(Reply::Error(text).into()),
             other => Err(CallError::ForeignReply { address: address.into(), other }),
         }

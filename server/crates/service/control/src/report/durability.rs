@@ -87,7 +87,8 @@ impl Control {
             health.sync_us.extend(report.median_sync.map(|time| (node.to_string(), time.as_micros() as u64)));
         }
         let policies = || reports.values().map(|report| report.logging);
-        let copies = state.slots.runs().iter().map(|run| effective(state.write_quorum, run.replicas.len())).min();
+        let copies =
+            state.slots.runs().iter().map(|run| effective(state.write_quorum, run.replicas.len())).min();
         health.durability = policies().min().map(|weakest| promise(weakest, copies.unwrap_or(1)));
         let has_durable_member = policies().any(|logging| logging == Logging::Always);
         for (node, _) in

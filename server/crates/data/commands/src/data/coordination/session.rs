@@ -18,8 +18,8 @@ use carousel_store::{HashRef, SetRef};
 use serde::{Deserialize, Serialize};
 
 use super::state::{
-    EPHEMERAL_KEYS, OWNER, REPLIES, REVOKED, Reader, SESSION, SESSION_KINDS, TIME_LEFT, Tracked,
-    Writer, reserve,
+    EPHEMERAL_KEYS, OWNER, REPLIES, REVOKED, Reader, SESSION, SESSION_KINDS, TIME_LEFT, Tracked, Writer,
+    reserve,
 };
 use super::{Options, lock, number_from};
 use crate::Now;

@@ -8,6 +8,7 @@ mod fixture;
 mod manifest;
 mod nodes;
 mod outdated;
+mod password;
 mod probe;
 mod releases;
 mod rewind;

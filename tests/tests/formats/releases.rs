@@ -30,6 +30,7 @@ releases! {
     a_cluster_of_0_5_0_keeps_everything: "0.5.0";
     a_cluster_of_0_6_0_keeps_everything: "0.6.0";
     a_cluster_of_0_7_0_keeps_everything: "0.7.0";
+    a_cluster_of_0_8_0_keeps_everything: "0.8.0";
     a_standalone_cluster_of_0_4_0_keeps_everything: "0.4.0-standalone";
     a_node_of_0_2_0_that_lags_gets_the_old_entries: "0.2.0-lagging";
     a_node_of_0_5_0_that_is_far_behind_gets_the_old_snapshot: "0.5.0-far-behind";

@@ -7,7 +7,7 @@ use carousel_protocol::{Epoch, NodeId, SlotId, SlotRun};
 use carousel_shard::message::{Frames, MessageError, ToPrimary, ToReplica};
 
 pub(super) const WORDS: &[&[u8]] = &[
-    b"CRSL\x02\x00",
+    b"CRSL\x0c\x00",
     &[1; 20],
     &[2; 20],
     &[3; 20],

@@ -12,8 +12,8 @@ async fn garbage_is_refused_and_logged_once() {
     drop(Raw::connect(port).await.unwrap());
     let garbage: [&[u8]; 4] = [
         b"GET / HTTP/1.1\r\n\r\n",
-        b"CRSL\x0a\x00\xff\xff",
-        b"CRSL\x0a\x00\x02\x00\x07\x07",
+        b"CRSL\x0c\x00\xff\xff",
+        b"CRSL\x0c\x00\x02\x00\x07\x07",
         b"CRSL\x01\x00\x00\x00",
     ];
     for bytes in garbage.iter().cycle().take(200) {

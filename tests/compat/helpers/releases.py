@@ -37,9 +37,7 @@ def upgrade_node(cluster, node):
 
 
 def newest_protocol(node):
-    probe = json.loads(ask(node.port, "CAROUSEL", "PROBE"))
-    # A node that speaks one protocol may name no maximum.
-    return probe.get("peer_protocol_max", probe["peer_protocol"])
+    return json.loads(ask(node.port, "CAROUSEL", "PROBE"))["peer_protocol_max"]
 
 
 def upgrade_note(cluster, node):

@@ -3,10 +3,13 @@
 It needs that second build, so pytest collects this file only when it is named: `.ci/long upgrade`.
 """
 
+import json
+
 import pytest
 
 import harness
 import load
+from conf_files import FileCluster
 from ports import ask
 from releases import (
     BEFORE,
@@ -117,3 +120,53 @@ def test_the_last_release_starts_on_an_upgraded_directory_unless_the_protocol_ha
     with load.connect(cluster.nodes) as client:
         assert client.get("kept") == "yes"
     cluster.admin("check", "--deep")
+
+
+def listed_holders(node):
+    page = json.loads(ask(node.port, "CAROUSEL", "LOCKS"))
+    assert page["missing"] == []
+    return {lock["key"]: lock["holders"][0]["host"] for lock in page["locks"]}
+
+
+def test_every_node_lists_all_locks_in_either_protocol(cluster):
+    names = {cluster.node_of(name): name for name in (f"lock{number}" for number in range(100))}
+    for node, name in names.items():
+        session = ask(node.port, "CO.OPEN", name, 600_000, "HOST", "web-1")
+        assert ask(node.port, "CO.LOCK", name, session, 1) > 0
+    holders = dict.fromkeys(names.values(), "web-1")
+
+    def assert_all_list_them():
+        for node in cluster.nodes:
+            harness.eventually(f"{node.name} lists the locks", lambda node=node: listed_holders(node) == holders)
+
+    for node in cluster.nodes:
+        upgrade_node(cluster, node)
+        assert_all_list_them()
+    await_newest_protocol(cluster)
+    assert_all_list_them()
+
+
+@pytest.mark.parametrize(("members", "newcomer"), [(BEFORE, CURRENT), (CURRENT, BEFORE)], ids=["new", "old"])
+def test_a_lone_node_of_either_build_joins_while_the_cluster_uses_the_old_protocol(members, newcomer, monkeypatch):
+    monkeypatch.setenv("CAROUSEL_PASSWORD", "secret")
+    text = "requirepass secret\n"
+    with FileCluster() as cluster:
+        cluster.password = "secret"
+        # The first node stays at the last release, and so holds the protocol back.
+        first = start(cluster.new_node(text), BEFORE)
+        seed = start(cluster.new_node(text), members)
+        cluster.nodes = [first, seed]
+        old_admin(first, "create", first.address, seed.address)
+        cluster.nodes.append(start(cluster.new_node(f"{text}join {seed.address}\n"), newcomer))
+        harness.eventually("the node has joined", lambda: len(cluster.status()["nodes"]) == 3)
+        cluster.admin("rebalance", "--wait")
+        cluster.settled()
+        cluster.admin("check", "--deep")
+
+
+def test_a_lone_node_of_the_last_release_is_told_to_upgrade_once_the_protocol_has_risen(cluster):
+    for node in cluster.nodes:
+        upgrade_node(cluster, node)
+    await_newest_protocol(cluster)
+    older = start(cluster.new_node(), BEFORE)
+    assert "Upgrade that node first" in harness.try_admin(cluster.nodes[0], "add-node", older.address).stderr

@@ -3,7 +3,6 @@
 It needs that second build, so pytest collects this file only when it is named: `.ci/long upgrade`.
 """
 
-import json
 import time
 
 import pytest
@@ -15,11 +14,6 @@ from releases import BEFORE, CURRENT, SHARDS, start
 from test_source_disasters import KEYS, Readers, Source, values
 
 pytestmark = pytest.mark.usefixtures("remove_nodes")
-
-
-def status_without_findings(node, admin_flags=()):
-    """The last release's `status` lists no findings, so only its exit code tells whether the cluster is sound."""
-    return json.loads(harness.admin(node, *admin_flags, "status", "--json"))
 
 
 def numbers_in_feed(readers):
@@ -52,7 +46,6 @@ def assert_copies_hold(readers, load, until):
 @pytest.mark.parametrize("count", [1, 3])
 def test_readers_go_on_through_an_upgrade_and_are_upgraded_last(tmp_path, monkeypatch, count):
     monkeypatch.setattr(harness, "BIN_DIR", BEFORE)
-    monkeypatch.setattr(harness, "sound_status", status_without_findings)
     source = Source(tmp_path, count, "--shards", SHARDS)
     with Readers(tmp_path, source) as readers, Load(source.nodes) as load:
         assert source.node.argv[0] == str(BEFORE / "carousel-server")

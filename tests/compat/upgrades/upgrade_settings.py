@@ -10,11 +10,9 @@ import pytest
 from conf_files import FileCluster
 from harness import eventually
 from ports import Client, ask
-from releases import BEFORE, CURRENT, old_admin, start
+from releases import BEFORE, CURRENT, await_newest_protocol, old_admin, start
 
-#: What a node may have without an operator's doing.
-NEW_DEFAULTS = {"appendfsync"}
-PASSWORDS = ["first-secret", "second-secret", "third-secret", "of-the-user"]
+PASSWORDS = ["first-secret", "second-secret", "of-the-user"]
 
 
 def values_and_logins(node):
@@ -35,9 +33,7 @@ def upgrade(cluster):
         node.argv[0] = str(CURRENT / "carousel-server")
         node.spawn()
         eventually("the node is back", lambda: is_whole(cluster))
-    for node in cluster.nodes:
-        eventually("the secret", lambda node=node: "all members have the cluster secret" in node.log_tail())
-    eventually("all links", lambda: is_whole(cluster))
+    await_newest_protocol(cluster)
 
 
 @pytest.mark.parametrize("scope", ["node", "cluster"])
@@ -45,23 +41,17 @@ def test_every_node_keeps_its_values_and_passwords(scope, monkeypatch):
     monkeypatch.setenv("CAROUSEL_PASSWORD", PASSWORDS[0])
     with FileCluster() as cluster:
         texts = [f"requirepass {PASSWORDS[0]}\ntimeout {100 + i}\nmaxmemory {1 + i}gb\n" for i in range(3)]
-        cluster.nodes = first, second, last = [cluster.new_node(text) for text in texts]
+        cluster.nodes = first, second, _ = [cluster.new_node(text) for text in texts]
         for node in cluster.nodes:
-            node.answers = lambda node=node: str(ask(node.port, "AUTH", PASSWORDS[0])) == "OK"
             start(node, BEFORE)
         addresses = [node.address for node in cluster.nodes]
         create = ["create", "--standalone", "--server-scope", scope, *addresses]
         eventually("the cluster", lambda: old_admin(first, *create))
         old_admin(first, "config", "set", "maxmemory-policy", "allkeys-lru")
-        if scope == "cluster":
-            # The files keep the old password.
-            old_admin(first, "config", "set", "requirepass", PASSWORDS[1])
-            cluster.password = PASSWORDS[1]
-        else:
-            old_admin(first, "cli", "ACL", "SETUSER", "default", f">{PASSWORDS[3]}")
-            old_admin(last, "cli", "CONFIG", "SET", "requirepass", PASSWORDS[2])
-            last.conf.write_text(texts[2].replace(PASSWORDS[0], PASSWORDS[2]))
-            cluster.password = PASSWORDS[3]
+        # The files keep the old password.
+        old_admin(first, "config", "set", "requirepass", PASSWORDS[1])
+        cluster.password = PASSWORDS[1]
+        cluster.admin("cli", "ACL", "SETUSER", "default", f">{PASSWORDS[2]}")
         before = [values_and_logins(node) for node in cluster.nodes]
 
         upgrade(cluster)
@@ -69,7 +59,7 @@ def test_every_node_keeps_its_values_and_passwords(scope, monkeypatch):
             eventually("the text", lambda node=node: values_and_logins(node)[0]["requirepass"] in PASSWORDS, 10)
             values, logins = values_and_logins(node)
             assert logins == old_logins
-            assert {name for name, value in old_values.items() if values.get(name) != value} <= NEW_DEFAULTS
+            assert {name for name, value in old_values.items() if values.get(name) != value} == set()
 
         assert not json.loads(cluster.admin("status", "--json"))["problems"]
         second.kill()

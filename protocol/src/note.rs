@@ -91,7 +91,7 @@ codes! {
         "Start those nodes, or run 'recover-config --accept-data-loss' if they are gone for good.";
     /// A peer port is open beyond loopback, without a secret.
     OpenPeerPort = "open-peer-port", Warning, "Peer port open", SECURITY,
-        "Finish the upgrade. The cluster makes a secret once all its nodes are upgraded.";
+        "Start the voters that are down, so that the cluster can make a secret. If some nodes have cluster-secret-file, give it to all.";
     /// Some member has not proved the cluster secret.
     SecretNotEnforced = "secret-not-enforced", Warning, "Secret not enforced", SECURITY,
         "Start those nodes, with cluster-secret-file if the others have one, or remove them.";

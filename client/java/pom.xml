@@ -5,7 +5,7 @@
 
   <groupId>carousel</groupId>
   <artifactId>carousel-coordination</artifactId>
-  <version>0.7.0</version>
+  <version>0.8.0</version>
   <name>Carousel coordination</name>
   <description>Locks, elections, watched configuration and service discovery for Carousel</description>
   <licenses>

@@ -2,6 +2,8 @@
 
 mod mode_change;
 mod relayed;
+#[cfg(test)]
+mod table;
 
 use carousel_acl::Account;
 use carousel_commands::data::exec::named_destination;

@@ -12,9 +12,9 @@ use std::time::Duration;
 
 use anyhow::anyhow;
 use carousel_control::refusal::exit_code;
-use carousel_server::boot::DirChoice;
-use carousel_server::log_file::LogFile;
-use carousel_server::{boot, log_filter, platform};
+use carousel_server::boot::log_file::LogFile;
+use carousel_server::boot::{DirChoice, log_filter};
+use carousel_server::{boot, platform};
 use carousel_settings::{Invocation, Loaded, LogFormat, LogLevel, Settings, help, version};
 use carousel_wal::storage::read_fault::report_read_faults;
 use tracing_subscriber::EnvFilter;

@@ -1,8 +1,6 @@
-//! No crate of the workspace has an import cycle between its top-level modules.
+//! No crate of the workspace has an import cycle between its top-level modules. In the server, those modules are layers.
 //!
 //! A name that the crate root re-exports counts as an import of the module that defines it. Test code is left out.
-//!
-//! In the server, a folder for one kind of request has files in several layers. Each of those counts as a part of its layer.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -11,49 +9,12 @@ use std::path::{Path, PathBuf};
 use syn::visit::{self, Visit};
 use syn::{Attribute, Item, ItemMod, ItemUse, UseTree};
 
-/// The server's modules that belong to the layer of another top-level module. The longest match counts.
-const SERVER_LAYERS: Layers = &[
-    (
-        "connection",
-        &[
-            "blocking::blocked",
-            "blocking::client",
-            "blocking::several",
-            "pubsub::subscriptions",
-            "relay::client",
-            "transaction::commands",
-            "transaction::multi",
-            "transaction::relayed_exec",
-        ],
-    ),
-    (
-        "relay",
-        &[
-            "all_nodes",
-            "blocking::attempts",
-            "blocking::background",
-            "blocking::coordination",
-            "blocking::offers",
-            "pubsub::ordered",
-            "pubsub::transport",
-            "search::calls",
-            "transaction::across",
-            "transaction::merged",
-        ],
-    ),
-    ("execute", &["blocking", "pubsub", "search", "transaction"]),
-    ("worker", &["blocking::shard", "search::indexing"]),
-];
-
-type Layers = &'static [(&'static str, &'static [&'static str])];
-
 /// For each top-level module, the modules that it imports and one file that does so.
 type Graph = BTreeMap<String, BTreeMap<String, PathBuf>>;
 
 /// Walks a crate and collects the top-level module of every path.
 #[derive(Default)]
 struct Walker {
-    layers: Layers,
     /// The current module, from the root.
     module: Vec<String>,
     /// Where the files of the current module's children are.
@@ -72,15 +33,6 @@ impl Walker {
         self.file = outer;
     }
 
-    /// The top-level module that a path from the root counts for.
-    fn top_of(&self, path: &[String]) -> Option<String> {
-        let layer_of = |len| {
-            let module = path.get(..len)?.join("::");
-            self.layers.iter().find(|(_, modules)| modules.contains(&&*module)).map(|(layer, _)| *layer)
-        };
-        layer_of(2).or(layer_of(1)).map(String::from).or(path.first().cloned())
-    }
-
     fn note(&mut self, path: &[String]) {
         let ups = path.iter().take_while(|name| *name == "super").count();
         let from_root = match (&*path[0], self.module.len().checked_sub(ups)) {
@@ -89,8 +41,8 @@ impl Walker {
             ("super", Some(kept)) => [&self.module[..kept], &path[ups..]].concat(),
             _ => return,
         };
-        if let Some((from, to)) = self.top_of(&self.module).zip(self.top_of(&from_root)) {
-            self.named.entry(from).or_default().insert(to, self.file.clone());
+        if let Some((from, to)) = self.module.first().zip(from_root.first()) {
+            self.named.entry(from.clone()).or_default().insert(to.clone(), self.file.clone());
         }
     }
 
@@ -158,8 +110,8 @@ impl Visit<'_> for Walker {
     }
 }
 
-fn imports(root: &Path, layers: Layers) -> Graph {
-    let mut walker = Walker { layers, directory: root.parent().unwrap().into(), ..Walker::default() };
+fn imports(root: &Path) -> Graph {
+    let mut walker = Walker { directory: root.parent().unwrap().into(), ..Walker::default() };
     walker.read(root.into());
     let Walker { mut named, root_names, .. } = walker;
     for (from, names) in &mut named {
@@ -175,11 +127,23 @@ fn reaches<'a>(graph: &'a Graph, from: &'a str, to: &str, seen: &mut BTreeSet<&'
 }
 
 /// The imports that are part of a cycle.
-fn cycles(root: &Path, layers: Layers) -> Vec<String> {
-    let graph = imports(root, layers);
+fn cycles(root: &Path) -> Vec<String> {
+    let graph = imports(root);
+    imports_where(&graph, |from, to| reaches(&graph, to, from, &mut BTreeSet::new()))
+}
+
+/// The imports that do not lead from one of the `layers` to a later one.
+fn upward_imports(root: &Path, layers: &[&str]) -> Vec<String> {
+    let depth_of = |module: &str| layers.iter().position(|layer| *layer == module);
+    imports_where(&imports(root), |from, to| {
+        depth_of(from).zip(depth_of(to)).is_none_or(|(from, to)| from > to)
+    })
+}
+
+fn imports_where(graph: &Graph, is_wanted: impl Fn(&str, &str) -> bool) -> Vec<String> {
     let edges = graph.iter().flat_map(|(from, all)| all.iter().map(move |(to, file)| (from, to, file)));
     edges
-        .filter(|(from, to, _)| reaches(&graph, to, from, &mut BTreeSet::new()))
+        .filter(|(from, to, _)| is_wanted(from, to))
         .map(|(from, to, file)| format!("{from} -> {to} ({})", file.file_name().unwrap().display()))
         .collect()
 }
@@ -217,14 +181,13 @@ const ONE_PART: [&str; 5] = ["admin", "control", "peer", "raft", "settings"];
 fn no_crate_has_an_import_cycle() {
     let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
     let core = CRATE_LAYERS.iter().flat_map(|layer| crates_in(layer));
-    let others = ["protocol", "server", "client", "cluster-admin"].map(|name| workspace.join(name));
+    let others = ["protocol", "client", "cluster-admin"].map(|name| workspace.join(name));
     let mut found = Vec::new();
     for folder in core.filter(|path| !ONE_PART.iter().any(|part| path.ends_with(part))).chain(others) {
         let mut roots = ["src/lib.rs", "src/main.rs"].iter().map(|root| folder.join(root));
         let root = roots.find(|root| root.exists()).unwrap();
         let name = folder.file_name().unwrap().display();
-        let layers = if folder.ends_with("server") { SERVER_LAYERS } else { &[] };
-        found.extend(cycles(&root, layers).into_iter().map(|edge| format!("{name}: {edge}")));
+        found.extend(cycles(&root).into_iter().map(|edge| format!("{name}: {edge}")));
     }
     assert!(found.is_empty(), "these imports form cycles:\n{}", found.join("\n"));
 }
@@ -238,24 +201,33 @@ fn a_cycle_is_found_through_reexports_and_nested_modules() {
         fs::write(folder.path().join("a.rs"), "use crate::{Thing, other};").unwrap();
         fs::write(folder.path().join("b.rs"), "mod inner { fn f() { super::super::c::g(); } }").unwrap();
         fs::write(folder.path().join("c.rs"), last).unwrap();
-        cycles(&root, &[])
+        cycles(&root)
     };
     assert_eq!(cycles_with("use super::a::*;"), ["a -> b (a.rs)", "b -> c (b.rs)", "c -> a (c.rs)"]);
     assert!(cycles_with("#[cfg(test)] mod tests { use crate::a; }").is_empty());
 }
 
+/// The modules of `server/src`, from the highest layer down.
+const SERVER_LAYERS: [&str; 7] = ["boot", "connection", "relay", "execute", "plan", "worker", "platform"];
+
 #[test]
-fn a_file_counts_for_its_layer() {
-    let cycles_with = |lower: &str| {
+fn the_imports_of_the_server_run_only_downward() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../server/src/lib.rs");
+    assert_eq!(upward_imports(&root, &SERVER_LAYERS), [""; 0]);
+}
+
+#[test]
+fn an_import_of_a_higher_layer_or_of_no_layer_is_found() {
+    let found_with = |bottom: &str| {
         let folder = tempfile::tempdir().unwrap();
         let root = folder.path().join("lib.rs");
-        let kind = format!("mod upper {{ use crate::top::A; }} mod lower {{ {lower} }}");
-        let top = "use crate::kind::{upper::B, lower::C};";
-        fs::write(&root, format!("mod top {{ {top} }} mod bottom {{}} mod kind {{ {kind} }}")).unwrap();
-        cycles(&root, &[("top", &["kind::upper"]), ("bottom", &["kind"])])
+        let modules = format!(
+            "mod top {{}} mod middle {{ use crate::bottom::A; }} mod bottom {{ {bottom} }} mod other {{}}"
+        );
+        fs::write(&root, modules).unwrap();
+        upward_imports(&root, &["top", "middle", "bottom"])
     };
-    assert!(cycles_with("use crate::bottom::D;").is_empty());
-    for upwards in ["use super::upper::B;", "use crate::top::A;"] {
-        assert_eq!(cycles_with(upwards), ["bottom -> top (lib.rs)", "top -> bottom (lib.rs)"]);
-    }
+    assert!(found_with("").is_empty());
+    assert_eq!(found_with("mod inner { use crate::top::B; }"), ["bottom -> top (lib.rs)"]);
+    assert_eq!(found_with("use super::other::C;"), ["bottom -> other (lib.rs)"]);
 }

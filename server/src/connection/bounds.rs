@@ -11,7 +11,7 @@ use futures::future::maybe_done;
 use super::input::Input;
 use super::outbox::Outbox;
 use super::serve::Connection;
-use crate::pubsub::transport::PUBLISHER_PAUSE;
+use crate::relay::pubsub::transport::PUBLISHER_PAUSE;
 
 /// Clears a buffer for reuse, and frees it if it has grown large.
 #[inline]

@@ -26,10 +26,10 @@ use super::work::Task;
 use crate::execute::Executed;
 use crate::execute::attempt::{Terms, admit_relayed, attempt};
 use crate::execute::command::may_visit;
+use crate::execute::messages::Finished;
 use crate::execute::observe::Observer;
-use crate::pubsub::collected::Finished;
+use crate::execute::transaction::exec::{Atomic, Ran, execute_relayed};
 use crate::relay::{caller_of, cut_off_reply};
-use crate::transaction::exec::{Atomic, Ran, execute_relayed};
 use crate::worker::ShardHandle;
 
 /// A direct script or `EXEC` that has begun. It may hold locks, so it must be polled at once.

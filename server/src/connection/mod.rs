@@ -4,6 +4,7 @@
 //! in the [`outbox`] for its commits, while the connection reads and executes the next one.
 
 mod batch;
+mod blocking;
 mod bounds;
 mod copy_reads;
 mod direct;
@@ -17,6 +18,7 @@ mod mode;
 mod moving;
 pub(crate) mod outbox;
 mod own_messages;
+mod relayed;
 pub(crate) mod replica_port;
 mod replicas;
 pub(crate) mod request;
@@ -24,6 +26,8 @@ mod scans;
 pub(crate) mod serve;
 mod session_owner;
 mod shard_port;
+mod subscriptions;
+pub(crate) mod transaction;
 mod waits;
 pub(crate) mod way;
 mod window;

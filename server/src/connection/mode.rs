@@ -8,8 +8,8 @@ use carousel_protocol::resp::Argv;
 
 use super::outbox::Outbox;
 use super::serve::{Connection, Pause};
+use super::transaction::multi::is_never_queued;
 use crate::plan::{holds_requests, waits_for_mode};
-use crate::transaction::multi::is_never_queued;
 
 impl Connection {
     /// Routes the selected database by the node's present map.

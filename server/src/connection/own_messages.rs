@@ -6,8 +6,8 @@ use futures::FutureExt as _;
 use super::outbox::Outbox;
 use super::request::Begun;
 use super::serve::Connection;
+use crate::execute::messages::{Finished, Underway};
 use crate::execute::{Executed, Transacted};
-use crate::pubsub::collected::{Finished, Underway};
 use crate::worker::Waits;
 
 impl Connection {

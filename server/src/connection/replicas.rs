@@ -13,10 +13,10 @@ use carousel_shard::command::OwnedCommand;
 use carousel_shard::replication::progress::Holders;
 use futures::future::{OptionFuture, join, join_all};
 
+use super::blocking::blocked::Unserved;
 use super::input::Input;
 use super::serve::Connection;
-use crate::blocking::blocked::Unserved;
-use crate::blocking::wait::deadline_ns;
+use crate::execute::blocking::deadline_ns;
 use crate::execute::{Failure, error_reply, reply_of};
 use crate::plan::may_write;
 use crate::relay::{Copies, QuorumCheck, ReplicaPolls};

@@ -19,19 +19,19 @@ use futures::FutureExt as _;
 
 use super::outbox::Outbox;
 use super::serve::{Blocker, Connection, Pause};
+use super::transaction::multi::is_never_queued;
 use super::window::{Ahead, Window};
 use super::work::{Task, Work};
-use crate::all_nodes::scope::Scoped;
 use crate::execute::attempt::{Terms, attempt};
+use crate::execute::transaction::exec::aborted_because;
+use crate::execute::transaction::footprint::Footprint;
+use crate::execute::transaction::{OVERTAKEN_NS, Transaction};
 use crate::execute::{Executed, caller, each_shard, error_reply, malformed, node_scan, script, takes_steps};
 use crate::plan::OneShard;
 use crate::plan::{
     CROSS_SLOT, Plan, Rejection, Relayed, Target, may_write, plan, route_forwarded, uses_database,
 };
-use crate::transaction::exec::aborted_because;
-use crate::transaction::footprint::Footprint;
-use crate::transaction::local::{OVERTAKEN_NS, Transaction};
-use crate::transaction::multi::is_never_queued;
+use crate::relay::all_nodes::scope::Scoped;
 use crate::worker::Waits;
 
 const CROSS_SLOT_HINT: &str = "a client got CROSSSLOT. If its application was written for one Redis, run \

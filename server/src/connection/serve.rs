@@ -29,6 +29,7 @@ use super::flush::FlushMemory;
 use super::input::Input;
 use super::meter::Meter;
 use super::outbox::Outbox;
+use super::transaction::multi::Multi;
 use super::waits::Waits;
 use super::window::{Window, WindowEnd};
 use super::work::Work;
@@ -36,7 +37,6 @@ use crate::execute::observe::Observer;
 use crate::execute::view;
 use crate::plan::View;
 use crate::relay::Router;
-use crate::transaction::multi::Multi;
 use crate::worker::{Arrival, Placement, ShardHandle, WrittenSlots};
 
 /// Why a batch ended before its input did.

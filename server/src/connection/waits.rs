@@ -9,15 +9,15 @@ use carousel_protocol::resp::Argv;
 use carousel_protocol::resp::number::parse_i64;
 use carousel_shard::command::OwnedCommand;
 
+use super::blocking::blocked::Unserved;
 use super::input::Input;
 use super::request::{Flow, later, refused};
 use super::serve::Connection;
 use super::work::Task;
-use crate::blocking::background::{BackgroundWaits, Call};
-use crate::blocking::blocked::Unserved;
-use crate::blocking::wait::deadline_ns;
 use crate::execute::Failure;
+use crate::execute::blocking::deadline_ns;
 use crate::plan::{Plan, may_write};
+use crate::relay::blocking::background::{BackgroundWaits, Call};
 
 /// A connection's waits, and the permissions that they were last checked against.
 pub(super) struct Waits {

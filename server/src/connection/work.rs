@@ -14,21 +14,21 @@ use carousel_shard::Refusal;
 use carousel_shard::command::OwnedCommand;
 use futures::future::LocalBoxFuture;
 
+use super::blocking::client::Answer;
 use super::direct::Running;
 use super::input::Input;
 use super::outbox::Outbox;
 use super::replicas::ReplicasWanted;
 use super::serve::Connection;
+use super::transaction::relayed_exec::Part;
 use super::waits::PollTime;
-use crate::all_nodes::scope::Scoped;
-use crate::blocking::client::Answer;
-use crate::blocking::wait::Wait;
+use crate::execute::blocking::Wait;
 use crate::execute::command::{execute_at_owner, execute_locked};
 use crate::execute::observe::Observer;
+use crate::execute::transaction::exec::{Exec, refusal_of_exec};
 use crate::execute::{Executed, Failure, Timed, Transacted, debug, each_shard, migrate, reply_of};
 use crate::plan::{OneShard, Plan, Target, is_script, may_write};
-use crate::transaction::exec::{Exec, refusal_of_exec};
-use crate::transaction::relayed_exec::Part;
+use crate::relay::all_nodes::scope::Scoped;
 use crate::worker::Stopped;
 
 /// A request that the connection awaits.

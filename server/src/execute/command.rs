@@ -8,11 +8,11 @@ use carousel_shard::command::{Caller, OwnedCommand};
 use carousel_shard::{Consistency, Refusal};
 
 use super::attempt::{Patience, Terms, attempt};
+use super::search::in_transaction::may_search;
+use super::transaction::footprint::Footprint;
+use super::transaction::{Transaction, is_brief};
 use super::{Executed, Failure, Timed, copy};
 use crate::plan::{OneShard, is_script};
-use crate::search::in_transaction::may_search;
-use crate::transaction::footprint::Footprint;
-use crate::transaction::local::{Transaction, is_brief};
 use crate::worker::{ShardGuard, ShardHandle, waits_on};
 
 /// Whether this thread may execute a command on another thread's shard. A slow one would stall both threads.

@@ -6,10 +6,10 @@ use carousel_protocol::SlotId;
 use carousel_shard::Refusal;
 use carousel_shard::command::Caller;
 
+use super::messages::Collected;
 use super::observe::Observer;
-use crate::pubsub::collected::Collected;
-use crate::transaction::copies::Copies;
-use crate::transaction::local::Transaction;
+use super::transaction::Transaction;
+use super::transaction::copies::Copies;
 use crate::worker::{ShardHandle, Waits};
 
 /// The keys that they run on.

@@ -20,8 +20,8 @@ use carousel_shard::{Refusal, Shard};
 use carousel_store::{KeyHasher, KeyRef, Scratch};
 
 use super::reply_of;
-use crate::transaction::footprint::Need;
-use crate::transaction::local::Transaction;
+use super::transaction::Transaction;
+use super::transaction::footprint::Need;
 
 /// Whether the key is big enough to be copied in steps.
 pub(crate) fn takes_steps(core: &Shard, database: Database, key: &[u8]) -> bool {

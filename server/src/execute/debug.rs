@@ -9,10 +9,10 @@ use carousel_runtime::current;
 use carousel_shard::Refusal;
 use carousel_shard::command::{Caller, OwnedCommand};
 
+use super::transaction::Transaction;
+use super::transaction::footprint::Footprint;
 use super::{Failure, reply_of};
 use crate::plan::CROSS_SLOT;
-use crate::transaction::footprint::Footprint;
-use crate::transaction::local::Transaction;
 use crate::worker::{ShardHandle, Stopped};
 
 /// Most keys, and roughly the most bytes, that `POPULATE` creates in one transaction.

@@ -13,11 +13,11 @@ use carousel_shard::command::{Caller, OwnedCommand};
 use carousel_shard::{Refusal, Shard};
 use futures::future::{join_all, select};
 
+use super::transaction::Transaction;
+use super::transaction::footprint::Footprint;
 use super::{Failure, node_scan};
 use crate::plan::OneShard;
 use crate::plan::Target;
-use crate::transaction::footprint::Footprint;
-use crate::transaction::local::Transaction;
 use crate::worker::{LogSpace, ShardHandle, Waits, waits_on};
 
 /// On a shard with more keys of the database, `KEYS` takes longer than locking all slots does.

@@ -20,9 +20,9 @@ use carousel_store::Scratch;
 use carousel_store::rdb::Seal;
 
 use super::migrate_target::{PollGone, Target, TargetError, Timeouts};
+use super::transaction::Transaction;
+use super::transaction::footprint::Footprint;
 use super::{Executed, Failure, error_reply, reply_of};
-use crate::transaction::footprint::Footprint;
-use crate::transaction::local::Transaction;
 use crate::worker::ShardHandle;
 
 /// Most keys that are sent before their replies are read. Enough to hide the round trip, and few enough that the unread

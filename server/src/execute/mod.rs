@@ -6,10 +6,15 @@
 //! | [`attempt`] | admits, executes and retries a command |
 //! | [`command`] | a command that needs another thread, or locks |
 //! | [`script`] | scripts, in a [`context`] that `EXEC` uses too |
+//! | [`transaction`] | locks and commits the slots of one node, for `EXEC`, scripts and commands on several shards |
+//! | [`blocking`] | a command that waits in the queues of its keys |
+//! | [`messages`] | holds the messages of a transaction or script until its commit |
+//! | [`search`] | queries |
 //! | [`session`] | commands without keys |
 //! | [`observe`] | statistics, the slow log, `MONITOR`, tracking and the ACL log |
 
 pub(crate) mod attempt;
+pub(crate) mod blocking;
 pub(crate) mod command;
 pub(crate) mod context;
 pub(crate) mod copy;
@@ -18,12 +23,15 @@ pub(crate) mod databases;
 pub(crate) mod debug;
 pub(crate) mod each_shard;
 pub(crate) mod malformed;
+pub(crate) mod messages;
 pub(crate) mod migrate;
 pub(crate) mod migrate_target;
 pub(crate) mod node_scan;
 pub(crate) mod observe;
 pub(crate) mod script;
+pub(crate) mod search;
 pub(crate) mod session;
+pub(crate) mod transaction;
 
 use carousel_node::clients::session::Session;
 use carousel_protocol::resp::{ReplyWriter, Version};
@@ -31,8 +39,8 @@ use carousel_shard::Refusal;
 use carousel_shard::command::Caller;
 
 pub(crate) use self::copy::takes_steps;
+use crate::execute::messages::Finished;
 use crate::plan::View;
-use crate::pubsub::collected::Finished;
 use crate::worker::{ShardHandle, Stopped, Waits};
 
 /// A reply, and what it waits for.

@@ -33,12 +33,12 @@ use super::execution::{caller_of, digests_of};
 use super::link::{BatchResponse, Inbox, SentCall};
 use super::message::{Call, RelayedBatch, Response};
 use super::receive::{Inbound, are_settled};
+use super::transaction::across::{IsGone, RelayedWatch};
 use super::{Lost, Router};
-use crate::blocking::wait::has_gone;
+use crate::execute::blocking::has_gone;
 use crate::execute::observe::{Observer, wanted};
 use crate::execute::{error_reply, script};
 use crate::plan::is_publish;
-use crate::transaction::across::{IsGone, RelayedWatch};
 use crate::worker::{ShardHandle, Since};
 
 /// The relay's reply to a request.

@@ -18,16 +18,16 @@ use carousel_shard::command::{Caller, Scope, User};
 use carousel_shard::distributed::Blob;
 use carousel_shard::{CommitWait, Consistency, Refusal, Request};
 
+use super::blocking::offers::{Waiters, await_offers};
 use super::serve::WAIT_NS_MAX;
-use crate::blocking::offers::{Waiters, await_offers};
-use crate::blocking::wait::AT_ONCE_NS;
 use crate::execute::attempt::{Patience, Terms, admit_relayed, attempt};
+use crate::execute::blocking::AT_ONCE_NS;
 use crate::execute::command::may_visit;
+use crate::execute::messages::{Finished, Underway};
 use crate::execute::observe::Observer;
+use crate::execute::transaction::exec::{Atomic, Ran, execute_relayed, refusal_of_exec};
 use crate::execute::{error_reply, script};
 use crate::plan::{is_publish, is_script, may_write};
-use crate::pubsub::collected::{Finished, Underway};
-use crate::transaction::exec::{Atomic, Ran, execute_relayed, refusal_of_exec};
 use crate::worker::{ShardGuard, ShardHandle};
 
 const REPLY_TOO_LONG: &str =

@@ -35,12 +35,12 @@ use futures::{FutureExt as _, StreamExt as _};
 use hashbrown::HashMap;
 use serde::Serialize;
 
+use super::blocking::offers::Waiters;
 use super::message::{BorrowedResults, Call, Offer, RelayedBatch, Response};
 use super::receive::{Inbound, OpenBatches};
 use super::serve::{self, Origin};
 use super::{Lost, Router};
-use crate::blocking::offers::Waiters;
-use crate::blocking::shard::Wakeup;
+use crate::worker::blocking::Wakeup;
 use crate::worker::peer::{Protection, connect, is_from_member, notice_silence, supervise};
 use crate::worker::{ShardHandle, either};
 

@@ -66,7 +66,7 @@ pub(crate) enum Call {
         wanted: usize,
     },
     /// Asks for the keys of each database in the slots that the node leads. The response is `KeyCounts`.
-    KeyCounts(crate::all_nodes::key_counts::Freshness),
+    KeyCounts(super::all_nodes::key_counts::Freshness),
     /// As `Settle`, but a slot's receipts count only once so many copies have them.
     SettleOnCopies(Vec<Inquiry>, u8),
     /// Waits a while for keys to change after this cursor. The response is `AuthoredChanges`.
@@ -75,7 +75,7 @@ pub(crate) enum Call {
     Invalidate(u64, Invalidations),
     Retired23(Retired),
     /// A part of a command under `server-scope cluster`. The response is `Scope`.
-    Scope(Box<crate::all_nodes::scope::Question>),
+    Scope(Box<super::all_nodes::scope::Question>),
     /// As `Steps`, for a client with `NOLOOP`: see [`carousel_relay::ClientMarks::author`].
     AuthoredSteps {
         steps: Vec<Step>,
@@ -191,7 +191,7 @@ pub(crate) enum Response {
     },
     /// Whether the node has that client.
     IsConnected(bool),
-    Scope(Box<crate::all_nodes::scope::Answer>),
+    Scope(Box<super::all_nodes::scope::Answer>),
     /// For each request that the chunk completes: the subscriptions that its messages have matched. `None` if the chunk is refused.
     Delivered(Option<Vec<usize>>),
     /// With the version of the node's map.

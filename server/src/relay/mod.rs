@@ -6,24 +6,32 @@
 //!
 //! | module | job |
 //! |---|---|
-//! | `client` | what a connection does with a request that the planner relays |
 //! | `describe` | which slots a script or transaction uses |
 //! | `driver` | drives a client's [`carousel_relay::Sender`] |
 //! | `receive`, `execution` | execute its batches at their shards |
 //! | `replicas` | `WAIT`, `WAITAOF` and a connection's own W |
 //! | `mode_change` | moves the keys of a database that changes its mode |
 //! | `link`, `message`, `serve` | how a call travels, and its execution |
+//! | `blocking` | waits for keys of other nodes |
+//! | `transaction` | two-phase commit |
+//! | `pubsub` | carries messages between nodes |
+//! | `search` | asks the primaries for the parts of a query's result |
+//! | `all_nodes` | commands on all keys or all nodes, and client-side caching |
 
-mod client;
+pub(crate) mod all_nodes;
+pub(crate) mod blocking;
 mod describe;
 pub(crate) mod driver;
 mod execution;
 pub(crate) mod link;
 pub(crate) mod message;
 mod mode_change;
+pub(crate) mod pubsub;
 mod receive;
 pub(crate) mod replicas;
+pub(crate) mod search;
 pub(crate) mod serve;
+pub(crate) mod transaction;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -50,9 +58,9 @@ pub(crate) use self::message::Copies;
 use self::message::{Call, Response};
 pub(crate) use self::replicas::{QuorumCheck, ReplicaPolls};
 use self::serve::Origin;
-use crate::pubsub::ordered::Publications;
-use crate::pubsub::transport::Peers;
-use crate::transaction::merged::Waiting;
+use crate::relay::pubsub::ordered::Publications;
+use crate::relay::pubsub::transport::Peers;
+use crate::relay::transaction::merged::Waiting;
 use crate::worker::{ShardHandle, Since, ToRouter};
 
 /// The longest pause before a request is sent again.

@@ -21,11 +21,11 @@ use futures::channel::oneshot;
 use futures::future::Either;
 use hashbrown::HashMap;
 
+use super::blocking::offers::Waiters;
 use super::execution::{Completed, Execution, Halt};
 use super::message::RelayedBatch;
-use crate::blocking::offers::Waiters;
+use crate::execute::messages::Underway;
 use crate::execute::observe::Observer;
-use crate::pubsub::collected::Underway;
 use crate::worker::{Released, ShardHandle, Since};
 
 /// A link forgets a client after one or two such periods without a batch.

@@ -14,9 +14,9 @@ use carousel_shard::receipts::{Inquiry, Settled, Stamp};
 use carousel_shard::slot_list::{Found, Listed};
 use futures::channel::oneshot;
 
+use super::blocking::coordination::execute_blocking;
 use super::message::{Call, Command, Copies, Response, Stepped};
 use super::replicas::await_own_copies;
-use crate::blocking::coordination::execute_blocking;
 use crate::execute::attempt::{Patience, admit_relayed};
 use crate::execute::error_reply;
 use crate::execute::observe::note_flush;
@@ -60,8 +60,8 @@ pub(crate) async fn execute(handle: Rc<ShardHandle>, call: Call, mut origin: Ori
             let is_over = || origin.cancelled.try_recv().is_err() || origin.is_fenced.is_set();
             Response::Copies(Box::pin(await_own_copies(&handle, &slots, copies, wanted, is_over)).await)
         }
-        Call::AuthoredChanges(cursor) => Box::pin(crate::all_nodes::tracking::serve(&handle, cursor)).await,
-        Call::Invalidate(id, invalidations) => crate::all_nodes::redirect::serve(&handle, id, &invalidations),
+        Call::AuthoredChanges(cursor) => Box::pin(super::all_nodes::tracking::serve(&handle, cursor)).await,
+        Call::Invalidate(id, invalidations) => super::all_nodes::redirect::serve(&handle, id, &invalidations),
         Call::Settle(inquiries) => Response::Settled(Box::pin(settle(&handle, &inquiries, None)).await),
         Call::SettleOnCopies(inquiries, copies) => {
             Response::Settled(Box::pin(settle(&handle, &inquiries, Some(copies))).await)
@@ -70,23 +70,23 @@ pub(crate) async fn execute(handle: Rc<ShardHandle>, call: Call, mut origin: Ori
         Call::Flush { command, slots, cut } => {
             Box::pin(list(&handle, command, slots, stamp(), Some(cut))).await
         }
-        Call::FlushStep(id, step) => crate::all_nodes::flush::serve_step(&handle, id, step),
+        Call::FlushStep(id, step) => super::all_nodes::flush::serve_step(&handle, id, step),
         Call::Scope(question) => {
-            Response::Scope(Box::new(Box::pin(crate::all_nodes::scope::serve(&handle, *question)).await))
+            Response::Scope(Box::new(Box::pin(super::all_nodes::scope::serve(&handle, *question)).await))
         }
-        Call::Search(search) => Box::pin(crate::search::calls::serve(&handle, *search)).await,
+        Call::Search(search) => Box::pin(super::search::serve(&handle, *search)).await,
         Call::Node(Command(command, version)) => {
-            Response::One(one_reply(crate::all_nodes::commands::serve(&handle, &command, version)))
+            Response::One(one_reply(super::all_nodes::commands::serve(&handle, &command, version)))
         }
         Call::KeyCounts(freshness) => {
-            Response::KeyCounts(Box::pin(crate::all_nodes::key_counts::serve(&handle, freshness)).await)
+            Response::KeyCounts(Box::pin(super::all_nodes::key_counts::serve(&handle, freshness)).await)
         }
         Call::Listen(node) => {
             handle.node.pubsub.forward_events_to(node);
             Response::One(Ok(Answer::Done))
         }
         Call::Patterns => Response::One(Ok(Answer::Replies(
-            crate::all_nodes::commands::patterns(&handle).map(Blob).collect(),
+            super::all_nodes::commands::patterns(&handle).map(Blob).collect(),
         ))),
         // A link serves these itself, or no node sends them so.
         Call::Await { .. }

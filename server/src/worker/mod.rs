@@ -9,6 +9,7 @@
 //! * The [lane](lanes) task reads what other nodes send.
 
 pub(crate) mod background;
+pub(crate) mod blocking;
 mod bulk;
 mod checkpoint;
 mod clients;
@@ -18,6 +19,7 @@ mod dozing;
 mod durability;
 mod gathering;
 mod guard;
+pub(crate) mod indexing;
 mod invalidations;
 mod iteration_end;
 mod lanes;
@@ -81,7 +83,6 @@ pub use self::tasks::Stopped;
 pub(crate) use self::tasks::{Frozen, either};
 pub(crate) use self::timeouts::{Parked, Since};
 pub(crate) use self::written_slots::WrittenSlots;
-use crate::search::indexing;
 use carousel_commands::Now;
 
 /// A shard's thread, as its tasks share it. It has none of the shard's state: a task *enters* a shard to get a guard for that.

@@ -1,7 +1,7 @@
 //! The mutex around each shard's state, and one thread's access to those states.
 //!
 //! Requests in a row mostly use the same shard. So the mutex is *cached*: it stays locked after a [guard](super::guard) is dropped,
-//! until the thread needs another one, sends replies, polls for I/O or sleeps. Only [search](crate::search::indexing::SearchHost) relies on that.
+//! until the thread needs another one, sends replies, polls for I/O or sleeps. Only [search](super::indexing::SearchHost) relies on that.
 //! See `docs/decisions/0023-any-thread-uses-any-shard.md`.
 
 use std::cell::{Cell, RefCell, RefMut};
@@ -19,6 +19,7 @@ use hashbrown::HashMap;
 use parking_lot::lock_api::{RawMutex as _, RawMutexTimed as _};
 use parking_lot::{RawMutex, RwLock};
 
+use super::blocking::Wakeup;
 use super::contention::ClaimPace;
 use super::durability::Durability;
 use super::gathering::Gathering;
@@ -28,7 +29,6 @@ use super::link::Links;
 use super::log_writer::LogWriter;
 use super::memory::MemoryVerdict;
 use super::signal::Signal;
-use crate::blocking::shard::Wakeup;
 
 /// Attempts to take a mutex before the thread sleeps. They last a few microseconds, as long as a batch of small requests.
 const SPINS: usize = 200;

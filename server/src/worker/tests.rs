@@ -16,7 +16,7 @@ use futures::channel::oneshot;
 use futures::executor::block_on;
 
 use super::*;
-use crate::shard_thread::run_shard;
+use crate::boot::shard_thread::run_shard;
 
 const COUNT: u16 = 2;
 

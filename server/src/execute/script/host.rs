@@ -30,15 +30,15 @@ use crate::execute::attempt::CANNOT_SAVE;
 use crate::execute::context::{Context, Keyspace, Restart};
 use crate::execute::coroutine::Suspender;
 use crate::execute::databases::crosses_databases;
+use crate::execute::search::may_query_in_transaction;
 use crate::execute::session::execute_in_session;
+use crate::execute::transaction::footprint::{SlotSet, key_slots};
 use crate::execute::{copy, error_reply, view};
 use crate::plan::OneShard;
 use crate::plan::{
     Limits, Plan, Rejection, Relayed, Target, View, first_slot, is_permitted, is_publish, is_write, plan,
     reads_unnamed_keys, uses_all_slots,
 };
-use crate::search::may_query_in_transaction;
-use crate::transaction::footprint::{SlotSet, key_slots};
 use crate::worker::ShardHandle;
 
 /// A script that ends sooner cannot be killed or listed, which saves it the node's registry.

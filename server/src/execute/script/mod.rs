@@ -5,7 +5,7 @@
 //! * On a node without other members it may use any key, and has the node's script lock unless it is
 //!   [confined](carousel_script::Script::is_confined) to its declared keys.
 //! * In a cluster it may use one slot, and its effects are one record.
-//! * In a transaction across nodes it runs on [copies](crate::transaction::copies). A relayed script that needs a second slot is
+//! * In a transaction across nodes it runs on [copies](super::transaction::copies). A relayed script that needs a second slot is
 //!   [undone](Transaction::begin_undo), and starts again there.
 
 mod host;
@@ -27,12 +27,12 @@ use self::host::Host;
 pub(crate) use self::program::{Program, cache, cached, may_write_by_flags};
 use super::context::{Context, Keyspace, Restart};
 use super::coroutine::{Stack, Suspender};
+use super::messages::Finished;
 use super::observe::Observer;
 use super::session::detached_session;
+use super::transaction::Transaction;
+use super::transaction::footprint::Footprint;
 use super::{Transacted, error_reply};
-use crate::pubsub::collected::Finished;
-use crate::transaction::footprint::Footprint;
-use crate::transaction::local::Transaction;
 use crate::worker::ShardHandle;
 
 thread_local! {

@@ -11,10 +11,10 @@ use carousel_shard::databases::needs_proxy_port;
 
 use super::situation::{ClientKind, Situation};
 use crate::connection::replica_port::READ_ONLY;
+use crate::connection::transaction::multi::is_never_queued;
+use crate::execute::search::in_transaction::NOT_UNSHARDED;
+use crate::execute::search::is_query;
 use crate::plan::*;
-use crate::search::in_transaction::NOT_UNSHARDED;
-use crate::search::is_query;
-use crate::transaction::multi::is_never_queued;
 
 struct Today<'a> {
     spec: &'static CommandSpec,

@@ -18,7 +18,7 @@ use carousel_wal::SyncError;
 use rustix::net::sockopt;
 
 use super::*;
-use crate::shard_thread::run_shard;
+use crate::boot::shard_thread::run_shard;
 use crate::worker::peer::{SILENCE_ASKED, notice_silence};
 use crate::worker::{Cores, Message, ShardContext};
 use carousel_cluster::config::{ClusterState, ConfigCommand, ConfigReply, MemberSpec, apply};

@@ -4,7 +4,7 @@
 //! those who wait are served before anything else is executed, in the order in which they came: their command is executed
 //! for them, as if it had been sent now. A client that waits on several shards is served by the one that *claims* it first;
 //! so is the end of its patience a claim. What a transaction over several shards has filled is served by that transaction
-//! (`transaction/local/ready_keys.rs`), and a command that may bring what somebody waits to move to another shard becomes one: see `Moves`.
+//! (`execute/transaction/ready_keys.rs`), and a command that may bring what somebody waits to move to another shard becomes one: see `Moves`.
 //! `CO.LOCK` and `CO.WATCH` wait in the same way, on a name in the slot's coordination state.
 //! Source: `blocked.c` of Redis 7.2.
 

@@ -1,0 +1,16 @@
+//! A client's commands that wait for a key, wherever that is.
+//!
+//! A client of the keys' primary [waits in their queues](crate::execute::blocking), and the command that fills a key also pops for it.
+//! A client of another node gets an [offer](crate::relay::blocking) instead, and then sends its command again.
+//!
+//! | module | job |
+//! |---|---|
+//! | `attempts` | the state machine that decides a client's next step |
+//! | `client` | takes those steps |
+//! | `several` | finds the first filled key among several slots |
+//! | `blocked` | what else may end a client's wait |
+
+mod attempts;
+pub(crate) mod blocked;
+pub(crate) mod client;
+mod several;

@@ -20,6 +20,7 @@ pub(super) const ROWS: &[CommandSpec] = &[
     command(CommandId::CoOpen, "CO.OPEN", AtLeast(3), Keys::FIRST, Place::Key, GROWING)
         .access(&[Look])
         .tips(&[NondeterministicOutput])
+        .also(&[Flags::TAKES_ADDRESS])
         .docs("0.1.0", "Opens a session in the key's slot."),
     command(CommandId::CoPing, "CO.PING", AtLeast(3), Keys::FIRST, Place::Key, WRITE)
         .access(&[Look])
@@ -43,6 +44,7 @@ pub(super) const ROWS: &[CommandSpec] = &[
     .docs("0.1.0", "Reads the changes of tracked keys after a cursor. BLOCK waits for one."),
     command(CommandId::CoExec, "CO.EXEC", AtLeast(2), Keys::FIRST, Place::Key, GROWING)
         .access(&[Look])
+        .also(&[Flags::UNNAMED_KEYS])
         .docs("0.1.0", "Runs commands atomically if all conditions hold. ONCE makes retries safe."),
     command(
         CommandId::CoLock,

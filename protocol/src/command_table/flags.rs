@@ -3,9 +3,9 @@
 use std::fmt;
 use std::ops::BitOr;
 
-/// A set of facts about a command. Named as in Redis' `COMMAND` reply.
+/// A set of facts about a command. Those that Redis has too are named as in its `COMMAND` reply.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
-pub struct Flags(u32);
+pub struct Flags(u64);
 
 impl Flags {
     /// The empty set.
@@ -52,6 +52,43 @@ impl Flags {
     pub const SKIP_MONITOR: Self = Self(1 << 18);
     /// May be called with no keys, although it takes keys.
     pub const NO_MANDATORY_KEYS: Self = Self(1 << 19);
+
+    // These say how a node treats a request. The `COMMAND` reply shows none of them.
+
+    /// Runs a script or a function.
+    pub const SCRIPT: Self = Self(1 << 20);
+    /// Publishes a message.
+    pub const PUBLISH: Self = Self(1 << 21);
+    /// Begins or ends subscriptions. Its confirmations count as messages.
+    pub const SUBSCRIPTION: Self = Self(1 << 22);
+    /// Afterwards the connection may get messages that it has not asked for one by one.
+    pub const STARTS_PUSHES: Self = Self(1 << 23);
+    /// Names no key, and uses all keys of the selected database.
+    pub const WHOLE_DATABASE: Self = Self(1 << 24);
+    /// Names no key, and uses the keys of any database.
+    pub const ALL_DATABASES: Self = Self(1 << 25);
+    /// May use other keys than those that [`CommandSpec::keys`](super::CommandSpec::keys) names.
+    pub const UNNAMED_KEYS: Self = Self(1 << 26);
+    /// Executes at once, also after `MULTI`.
+    pub const NEVER_QUEUED: Self = Self(1 << 27);
+    /// Only starts work of the control thread, so a transaction may queue it.
+    pub const BEGINS_LATER: Self = Self(1 << 28);
+    /// Changes nothing that the other commands of a transaction can see.
+    pub const NO_EFFECT: Self = Self(1 << 29);
+    /// Need not wait for the replies to earlier requests, like the commands on the connection itself.
+    pub const OVERTAKES: Self = Self(1 << 30);
+    /// Uses the counters of all shards, which must publish them first.
+    pub const COUNTERS: Self = Self(1 << 31);
+    /// Waits until replicas have the connection's writes.
+    pub const AWAITS_REPLICAS: Self = Self(1 << 32);
+    /// Is no write, but `CLIENT PAUSE WRITE` holds it up, as in Redis.
+    pub const MAY_REPLICATE: Self = Self(1 << 33);
+    /// Runs during `CLIENT PAUSE ALL`.
+    pub const IGNORES_PAUSE: Self = Self(1 << 34);
+    /// Changes which slots the node that gets it has.
+    pub const CHANGES_SLOTS: Self = Self(1 << 35);
+    /// The client's node adds the client's address to the arguments.
+    pub const TAKES_ADDRESS: Self = Self(1 << 36);
 
     const NAMES: [(Self, &'static str); 18] = [
         (Self::WRITE, "write"),

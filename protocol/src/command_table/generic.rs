@@ -6,7 +6,9 @@ use super::Tip::{
     AllSucceed, NondeterministicOrder, NondeterministicOutput, OwnAggregate, ToAllShards, ToSome,
 };
 use super::flags::{ALWAYS, FAST_READ, FAST_WRITE, GROWING, READ, WRITE};
-use super::{CommandId, CommandSpec, Flags, Keys, Merge, Place, SubcommandSpec, command, subcommand};
+use super::{
+    CommandId, CommandSpec, Coverage, Flags, Keys, Merge, Place, SubcommandSpec, command, subcommand,
+};
 
 const DANGEROUS_READ: &[Flags] = &[Flags::READONLY, Flags::DANGEROUS];
 const DANGEROUS_WRITE: &[Flags] = &[Flags::WRITE, Flags::DANGEROUS];
@@ -57,22 +59,27 @@ pub(super) const ROWS: &[CommandSpec] = &[
         .docs("2.2.0", "Keeps a key from expiring."),
     command(CommandId::Scan, "SCAN", AtLeast(2), Keys::NONE, Place::Slot, READ)
         .tips(&[NondeterministicOutput, ToSome, OwnAggregate])
+        .also(&[Flags::WHOLE_DATABASE])
         .docs("2.8.0", "Lists this node's keys in batches, using a cursor."),
     command(CommandId::Keys, "KEYS", Exactly(2), Keys::NONE, Place::AllShards, DANGEROUS_READ)
         .tips(&[NondeterministicOrder])
         .merge(Merge::Concat)
+        .also(&[Flags::WHOLE_DATABASE])
         .docs("1.0.0", "Lists this node's keys that fit a glob pattern, in one reply."),
     command(CommandId::DbSize, "DBSIZE", Exactly(1), Keys::NONE, Place::AllShards, FAST_READ)
         .merge(Merge::Sum)
         .group("server")
+        .also(&[Flags::WHOLE_DATABASE])
         .docs("1.0.0", "Counts this node's keys in the selected database."),
     command(CommandId::FlushAll, "FLUSHALL", AtLeast(1), Keys::NONE, Place::AllShards, DANGEROUS_WRITE)
         .merge(Merge::Ok)
         .group("server")
+        .also(&[Flags::ALL_DATABASES])
         .docs("1.0.0", "Empties every database, in the slots that this node leads."),
     command(CommandId::FlushDb, "FLUSHDB", AtLeast(1), Keys::NONE, Place::AllShards, DANGEROUS_WRITE)
         .merge(Merge::Ok)
         .group("server")
+        .also(&[Flags::WHOLE_DATABASE])
         .docs("1.0.0", "Empties the selected database, in the slots that this node leads."),
     command(CommandId::Touch, "TOUCH", AtLeast(2), Keys::ALL, Place::Key, FAST_READ)
         .access(&[Look])
@@ -81,6 +88,7 @@ pub(super) const ROWS: &[CommandSpec] = &[
     command(CommandId::RandomKey, "RANDOMKEY", Exactly(1), Keys::NONE, Place::AllShards, READ)
         .tips(&[NondeterministicOutput])
         .merge(Merge::Any)
+        .also(&[Flags::WHOLE_DATABASE])
         .docs("1.0.0", "Picks one of this node's keys at random."),
     command(CommandId::Object, "OBJECT", AtLeast(2), Keys::SECOND, Place::Key, &[])
         .subcommands(OBJECT)
@@ -91,9 +99,11 @@ pub(super) const ROWS: &[CommandSpec] = &[
         .docs("4.0.0", "Inspects the memory use of a key or of this node."),
     command(CommandId::Sort, "SORT", AtLeast(2), Keys::FIRST_AND_STORED, Place::Key, DANGEROUS_GROWING)
         .access(&[Read, Read, Overwrite])
+        .also(&[Flags::UNNAMED_KEYS])
         .docs("1.0.0", "Orders a collection's items as numbers or text. STORE writes them to a list."),
     command(CommandId::SortRo, "SORT_RO", AtLeast(2), Keys::FIRST, Place::Key, DANGEROUS_READ)
         .access(&[Read, Read])
+        .also(&[Flags::UNNAMED_KEYS])
         .docs("7.0.0", "Works like SORT without STORE, so it never writes."),
     command(CommandId::Copy, "COPY", AtLeast(3), Keys::FIRST_TWO, Place::Key, GROWING)
         .access(&[Read, Overwrite])
@@ -126,10 +136,13 @@ pub(super) const ROWS: &[CommandSpec] = &[
     command(CommandId::SwapDb, "SWAPDB", Exactly(3), Keys::NONE, Place::AllShards, DANGEROUS_FAST_WRITE)
         .merge(Merge::Ok)
         .group("server")
+        .also(&[Flags::ALL_DATABASES])
+        .covers(Coverage::Unavailable)
         .docs("4.0.0", "Exchanges the contents of two databases."),
     command(CommandId::Migrate, "MIGRATE", AtLeast(6), Keys::THIRD_OR_LISTED, Place::Remote, DANGEROUS_WRITE)
         .access(&[Take, Take])
         .tips(&[NondeterministicOutput])
+        .covers(Coverage::Unavailable)
         .docs("2.6.0", "Sends keys to another server and, without COPY, deletes them here."),
 ];
 
@@ -168,6 +181,7 @@ const MEMORY: &[SubcommandSpec] = &[
         .docs("4.0.0", "Gives unused pages back to the operating system."),
     subcommand("STATS", Exactly(2), Place::Connection, &[])
         .tips(&[NondeterministicOutput, ToAllShards, OwnAggregate])
+        .also(&[Flags::COUNTERS])
         .docs("4.0.0", "Breaks down this node's memory use by purpose."),
     subcommand("HELP", Exactly(2), Place::Connection, ALWAYS).docs("4.0.0", "Explains how to use MEMORY."),
 ];
@@ -177,5 +191,7 @@ pub(super) const CLUSTER_ROWS: &[CommandSpec] = &[
     // The cursor is no key, but is routed like one.
     command(CommandId::ClusterScan, "CLUSTERSCAN", AtLeast(2), Keys::FIRST, Place::Key, READ)
         .tips(&[NondeterministicOutput, ToSome, OwnAggregate])
+        .also(&[Flags::UNNAMED_KEYS])
+        .covers(Coverage::SlotMap)
         .docs("9.1.0", "Lists the keys of the whole cluster in batches, using a cursor."),
 ];

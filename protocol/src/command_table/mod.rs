@@ -8,6 +8,7 @@ mod arguments;
 mod bitmaps;
 mod conditional;
 pub mod coordination;
+mod coverage;
 mod docs;
 mod entries;
 mod extensions;
@@ -44,6 +45,7 @@ use std::ops::Range;
 
 use crate::resp::Argv;
 pub use arguments::{Argument, Times, arguments_of};
+pub use coverage::{Coverage, Scoped};
 pub use docs::{Change, complexity_of, deprecation_of, doc_flags_of, history_of};
 pub use entries::{ENTRY_COUNT, EntryId};
 pub use flags::Flags;
@@ -211,6 +213,8 @@ pub struct CommandSpec {
     pub place: Place,
     /// How several shards' answers become one.
     pub merge: Merge,
+    /// See [`Self::coverage_for`].
+    coverage: Coverage,
     /// Its chapter in the documentation: `string`, `generic`, ...
     pub group: &'static str,
     /// The same as a type.
@@ -244,6 +248,7 @@ const fn command(
         flags: Flags::all_of(flags),
         place,
         merge: Merge::None,
+        coverage: Coverage::Own,
         group: "",
         since: "",
         summary: "",
@@ -302,6 +307,45 @@ impl CommandSpec {
             return self.flags;
         }
         self.subcommand(argv.get(1)).map_or(self.flags, |sub| sub.flags)
+    }
+
+    /// The nodes that this request concerns, for a client that sees the cluster as one server.
+    #[inline]
+    pub fn coverage_for(&self, argv: Argv<'_>) -> Coverage {
+        if self.subcommands.is_empty() || argv.len() < 2 {
+            return self.coverage;
+        }
+        self.subcommand(argv.get(1)).and_then(|sub| sub.coverage).unwrap_or(self.coverage)
+    }
+
+    /// Whether it has the flag [`Flags::WRITE`].
+    #[inline]
+    pub const fn is_write(&self) -> bool {
+        self.flags.contains(Flags::WRITE)
+    }
+
+    /// Whether it runs a script or a function.
+    #[inline]
+    pub const fn is_script(&self) -> bool {
+        self.flags.contains(Flags::SCRIPT)
+    }
+
+    /// Whether it writes, or is a script that may.
+    #[inline]
+    pub const fn may_write(&self) -> bool {
+        self.is_write() || self.is_script() && !self.flags.contains(Flags::READONLY)
+    }
+
+    /// Whether it publishes a message.
+    #[inline]
+    pub const fn is_publish(&self) -> bool {
+        self.flags.contains(Flags::PUBLISH)
+    }
+
+    /// Whether it only reads search indexes. `FT.CURSOR` does not count, because a cursor belongs to one node.
+    #[inline]
+    pub const fn is_query(&self) -> bool {
+        matches!(self.group_id, Group::Search) && self.flags.contains(Flags::READONLY)
     }
 
     /// The categories that `COMMAND` and ACLs show, such as `@read`.
@@ -372,6 +416,17 @@ impl CommandSpec {
         !self.subcommands.is_empty() && !self.arity.fits(1)
     }
 
+    /// Adds flags to those that the row shares with others.
+    const fn also(mut self, flags: &[Flags]) -> Self {
+        self.flags = Flags::all_of(&[self.flags, Flags::all_of(flags)]);
+        self
+    }
+
+    const fn covers(mut self, coverage: Coverage) -> Self {
+        self.coverage = coverage;
+        self
+    }
+
     const fn merge(mut self, merge: Merge) -> Self {
         self.merge = merge;
         self
@@ -419,6 +474,8 @@ pub struct SubcommandSpec {
     pub flags: Flags,
     /// Where it executes.
     pub place: Place,
+    /// `None` if it is that of its command.
+    coverage: Option<Coverage>,
     /// The version of Redis that had it first; of Carousel for its own.
     pub since: &'static str,
     /// One sentence.
@@ -438,6 +495,7 @@ const fn subcommand(name: &'static str, arity: Arity, place: Place, flags: &[Fla
         access: &[],
         flags: Flags::all_of(flags),
         place,
+        coverage: None,
         since: "",
         summary: "",
         tips: &[],
@@ -446,6 +504,17 @@ const fn subcommand(name: &'static str, arity: Arity, place: Place, flags: &[Fla
 }
 
 impl SubcommandSpec {
+    /// Adds flags to those that the row shares with others.
+    const fn also(mut self, flags: &[Flags]) -> Self {
+        self.flags = Flags::all_of(&[self.flags, Flags::all_of(flags)]);
+        self
+    }
+
+    const fn covers(mut self, coverage: Coverage) -> Self {
+        self.coverage = Some(coverage);
+        self
+    }
+
     const fn response_policy(mut self, tip: &'static str) -> Self {
         self.response_policy = Some(tip);
         self

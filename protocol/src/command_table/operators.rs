@@ -3,7 +3,9 @@
 use super::Arity::{AtLeast, Exactly};
 use super::Tip::{AddUp, AllSucceed, Least, NondeterministicOutput, OwnAggregate, ToAllNodes, ToAllShards};
 use super::flags::{ALWAYS, NOSCRIPT_ALWAYS};
-use super::{CommandId, CommandSpec, Flags, Keys, Place, SubcommandSpec, Tip, command, subcommand};
+use super::{
+    CommandId, CommandSpec, Coverage, Flags, Keys, Place, Scoped, SubcommandSpec, Tip, command, subcommand,
+};
 
 const ADMIN_ALWAYS: &[Flags] = &[Flags::ADMIN, Flags::LOADING, Flags::STALE];
 const ADMIN_NOSCRIPT_ALWAYS: &[Flags] = &[Flags::ADMIN, Flags::NOSCRIPT, Flags::LOADING, Flags::STALE];
@@ -16,6 +18,8 @@ const ON_ALL_NODES: &[Tip] = &[ToAllNodes, AllSucceed];
 
 pub(super) const ROWS: &[CommandSpec] = &[
     command(CommandId::Monitor, "MONITOR", Exactly(1), Keys::NONE, Place::Connection, ADMIN_NOSCRIPT_ALWAYS)
+        .also(&[Flags::STARTS_PUSHES])
+        .covers(Coverage::Scoped(Scoped::Monitor))
         .docs("1.0.0", "Streams the commands that this node runs to this connection."),
     command(CommandId::SlowLog, "SLOWLOG", AtLeast(2), Keys::NONE, Place::Connection, &[])
         .subcommands(SLOWLOG)
@@ -60,10 +64,12 @@ pub(super) const ROWS: &[CommandSpec] = &[
     command(CommandId::Wait, "WAIT", Exactly(3), Keys::NONE, Place::Connection, &[])
         .tips(&[ToAllShards, Least])
         .group("generic")
+        .also(&[Flags::AWAITS_REPLICAS, Flags::OVERTAKES])
         .docs("3.0.0", "Waits until enough replicas hold this connection's writes, or a timeout passes."),
     command(CommandId::WaitAof, "WAITAOF", Exactly(4), Keys::NONE, Place::Connection, &[Flags::NOSCRIPT])
         .tips(&[ToAllShards, Least])
         .group("generic")
+        .also(&[Flags::AWAITS_REPLICAS])
         .docs("7.2.0", "Waits until enough copies have synced this connection's writes to disk."),
     command(CommandId::Acl, "ACL", AtLeast(2), Keys::NONE, Place::Connection, &[])
         .subcommands(ACL)
@@ -117,6 +123,7 @@ const ACL: &[SubcommandSpec] = &[
     subcommand("LOAD", Exactly(2), Place::Control, ADMIN_NOSCRIPT_ALWAYS)
         .docs("6.0.0", "Replaces the users of all nodes with those in this node's ACL file."),
     subcommand("LOG", AtLeast(2), Place::Connection, ADMIN_NOSCRIPT_ALWAYS)
+        .covers(Coverage::Scoped(Scoped::Log))
         .docs("6.0.0", "Lists this node's latest denials and failed logins."),
     subcommand("SAVE", Exactly(2), Place::Control, ADMIN_NOSCRIPT_ALWAYS)
         .tips(ON_ALL_NODES)
@@ -134,12 +141,15 @@ const ACL: &[SubcommandSpec] = &[
 const SLOWLOG: &[SubcommandSpec] = &[
     subcommand("GET", AtLeast(2), Place::Connection, ADMIN_ALWAYS)
         .tips(&[ToAllNodes, NondeterministicOutput])
+        .covers(Coverage::Scoped(Scoped::Log))
         .docs("2.2.12", "Lists the recorded slow commands, newest first."),
     subcommand("LEN", Exactly(2), Place::Connection, ADMIN_ALWAYS)
         .tips(&[ToAllNodes, AddUp, NondeterministicOutput])
+        .covers(Coverage::Scoped(Scoped::Log))
         .docs("2.2.12", "Counts the recorded slow commands."),
     subcommand("RESET", Exactly(2), Place::Connection, ADMIN_ALWAYS)
         .tips(ON_ALL_NODES)
+        .covers(Coverage::Scoped(Scoped::Log))
         .docs("2.2.12", "Forgets the recorded slow commands."),
     subcommand("HELP", Exactly(2), Place::Connection, ALWAYS).docs("6.2.0", "Explains how to use SLOWLOG."),
 ];

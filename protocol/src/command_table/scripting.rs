@@ -6,11 +6,18 @@ use super::Tip::{
     AllSucceed, NondeterministicOrder, NondeterministicOutput, OwnAggregate, ToAllNodes, ToAllShards,
 };
 use super::flags::ALWAYS;
-use super::{CommandId, CommandSpec, Flags, Keys, Place, SubcommandSpec, command, subcommand};
+use super::{CommandId, CommandSpec, Coverage, Flags, Keys, Place, SubcommandSpec, command, subcommand};
 
-const RUNS: &[Flags] = &[Flags::NOSCRIPT, Flags::STALE, Flags::SKIP_MONITOR, Flags::NO_MANDATORY_KEYS];
-const RUNS_READ_ONLY: &[Flags] =
-    &[Flags::READONLY, Flags::NOSCRIPT, Flags::STALE, Flags::SKIP_MONITOR, Flags::NO_MANDATORY_KEYS];
+const RUNS: &[Flags] =
+    &[Flags::SCRIPT, Flags::NOSCRIPT, Flags::STALE, Flags::SKIP_MONITOR, Flags::NO_MANDATORY_KEYS];
+const RUNS_READ_ONLY: &[Flags] = &[
+    Flags::SCRIPT,
+    Flags::READONLY,
+    Flags::NOSCRIPT,
+    Flags::STALE,
+    Flags::SKIP_MONITOR,
+    Flags::NO_MANDATORY_KEYS,
+];
 const NOSCRIPT: &[Flags] = &[Flags::NOSCRIPT];
 const WHILE_BUSY: &[Flags] = &[Flags::NOSCRIPT, Flags::ALLOW_BUSY];
 const NOSCRIPT_STALE: &[Flags] = &[Flags::NOSCRIPT, Flags::STALE];
@@ -47,16 +54,20 @@ const SCRIPT: &[SubcommandSpec] = &[
     subcommand("EXISTS", AtLeast(3), Place::Connection, NOSCRIPT)
         .tips(&[ToAllShards])
         .response_policy("response_policy:agg_logical_and")
+        .also(&[Flags::NO_EFFECT])
         .docs("2.6.0", "Reports for each digest whether its script is cached."),
     subcommand("FLUSH", AtLeast(2), Place::Connection, NOSCRIPT)
         .tips(&[ToAllNodes, AllSucceed])
+        .covers(Coverage::EveryNode)
         .docs("2.6.0", "Empties the script cache."),
     subcommand("KILL", Exactly(2), Place::Connection, WHILE_BUSY)
         .tips(&[ToAllShards])
         .response_policy("response_policy:one_succeeded")
+        .covers(Coverage::EveryNode)
         .docs("2.6.0", "Stops a running script that has not written yet."),
     subcommand("LOAD", Exactly(3), Place::Connection, NOSCRIPT_STALE)
         .tips(&[ToAllNodes, AllSucceed])
+        .covers(Coverage::EveryNode)
         .docs("2.6.0", "Caches a script without running it and returns its digest."),
     subcommand("HELP", Exactly(2), Place::Connection, ALWAYS).docs("5.0.0", "Explains how to use SCRIPT."),
 ];
@@ -73,6 +84,7 @@ const FUNCTION: &[SubcommandSpec] = &[
     subcommand("KILL", Exactly(2), Place::Connection, WHILE_BUSY)
         .tips(&[ToAllShards])
         .response_policy("response_policy:one_succeeded")
+        .covers(Coverage::EveryNode)
         .docs("7.0.0", "Stops a running function that has not written yet."),
     subcommand("LIST", AtLeast(2), Place::Connection, NOSCRIPT)
         .tips(&[NondeterministicOrder])

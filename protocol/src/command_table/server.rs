@@ -5,7 +5,9 @@ use super::Tip::{
     AllSucceed, NondeterministicOrder, NondeterministicOutput, OwnAggregate, ToAllNodes, ToAllShards,
 };
 use super::flags::{ALWAYS, NOSCRIPT_ALWAYS};
-use super::{CommandId, CommandSpec, Flags, Keys, Place, SubcommandSpec, Tip, command, subcommand};
+use super::{
+    CommandId, CommandSpec, Coverage, Flags, Keys, Place, Scoped, SubcommandSpec, Tip, command, subcommand,
+};
 
 const FAST: &[Flags] = &[Flags::FAST];
 const STALE: &[Flags] = &[Flags::STALE];
@@ -30,15 +32,19 @@ pub(super) const ROWS: &[CommandSpec] = &[
     command(CommandId::Ping, "PING", AtLeast(1), Keys::NONE, Place::Connection, FAST)
         .tips(&[ToAllShards, AllSucceed])
         .group("connection")
+        .also(&[Flags::NO_EFFECT])
         .docs("1.0.0", "Replies PONG, or the message if one is given."),
     command(CommandId::Echo, "ECHO", Exactly(2), Keys::NONE, Place::Connection, FAST_ALWAYS)
         .group("connection")
+        .also(&[Flags::NO_EFFECT])
         .docs("1.0.0", "Sends its argument back."),
     command(CommandId::Quit, "QUIT", AtLeast(1), Keys::NONE, Place::Connection, BEFORE_AUTH)
         .group("connection")
+        .also(&[Flags::NEVER_QUEUED])
         .docs("1.0.0", "Replies OK and disconnects."),
     command(CommandId::Reset, "RESET", Exactly(1), Keys::NONE, Place::Connection, BEFORE_AUTH)
         .group("connection")
+        .also(&[Flags::NEVER_QUEUED])
         .docs("6.2.0", "Puts this connection back into the state of a new one."),
     command(CommandId::Hello, "HELLO", AtLeast(1), Keys::NONE, Place::Connection, BEFORE_AUTH)
         .group("connection")
@@ -62,9 +68,12 @@ pub(super) const ROWS: &[CommandSpec] = &[
         .docs("2.0.0", "Reads and changes this node's settings."),
     command(CommandId::Info, "INFO", AtLeast(1), Keys::NONE, Place::Connection, INFO_FLAGS)
         .tips(&[NondeterministicOutput, ToAllShards, OwnAggregate])
+        .also(&[Flags::COUNTERS])
+        .covers(Coverage::Scoped(Scoped::Info))
         .docs("1.0.0", "Reports this node's state and counters, by section."),
     command(CommandId::Time, "TIME", Exactly(1), Keys::NONE, Place::Connection, FAST_ALWAYS)
         .tips(&[NondeterministicOutput])
+        .also(&[Flags::NO_EFFECT, Flags::OVERTAKES])
         .docs("2.6.0", "Reads this node's clock as Unix seconds and microseconds."),
     command(CommandId::ReadOnly, "READONLY", Exactly(1), Keys::NONE, Place::Connection, FAST_ALWAYS)
         .group("cluster")
@@ -78,15 +87,21 @@ pub(super) const ROWS: &[CommandSpec] = &[
     command(CommandId::Cluster, "CLUSTER", AtLeast(2), Keys::NONE, Place::Connection, &[])
         .subcommands(CLUSTER)
         .group("cluster")
+        .covers(Coverage::SlotMap)
         .docs("3.0.0", "Shows nodes and slots in the form that cluster clients expect."),
     command(CommandId::Save, "SAVE", Exactly(1), Keys::NONE, Place::Control, SAVE_FLAGS)
         .docs("1.0.0", "Takes a checkpoint and replies when it is on disk."),
     command(CommandId::BgSave, "BGSAVE", AtLeast(1), Keys::NONE, Place::Control, BGSAVE_FLAGS)
+        .also(&[Flags::BEGINS_LATER])
+        .covers(Coverage::Scoped(Scoped::Save))
         .docs("1.0.0", "Starts a checkpoint and replies at once."),
     command(CommandId::BgRewriteAof, "BGREWRITEAOF", Exactly(1), Keys::NONE, Place::Control, BGSAVE_FLAGS)
+        .also(&[Flags::BEGINS_LATER])
+        .covers(Coverage::Scoped(Scoped::Save))
         .docs("1.0.0", "Starts a checkpoint, which lets older log files be deleted."),
     command(CommandId::LastSave, "LASTSAVE", Exactly(1), Keys::NONE, Place::Connection, LASTSAVE_FLAGS)
         .tips(&[NondeterministicOutput])
+        .covers(Coverage::Scoped(Scoped::LastSave))
         .docs("1.0.0", "Reports when the latest checkpoint finished, in Unix seconds."),
     command(CommandId::Shutdown, "SHUTDOWN", AtLeast(1), Keys::NONE, Place::Control, SHUTDOWN_FLAGS)
         .docs("1.0.0", "Stops this node cleanly."),
@@ -112,15 +127,19 @@ const CLIENT: &[SubcommandSpec] = &[
         .tips(&[NondeterministicOutput])
         .docs("6.2.0", "Shows this connection's line of CLIENT LIST."),
     subcommand("KILL", AtLeast(3), Place::Connection, ADMIN_ALWAYS)
+        .covers(Coverage::EveryNode)
         .docs("2.4.0", "Disconnects the clients that match an address or filters."),
     subcommand("LIST", AtLeast(2), Place::Connection, ADMIN_ALWAYS)
         .tips(&[NondeterministicOutput])
+        .covers(Coverage::EveryNode)
         .docs("2.4.0", "Describes this node's clients, one per line."),
     subcommand("NO-EVICT", Exactly(3), Place::Connection, ADMIN_ALWAYS)
         .docs("7.0.0", "Chooses whether this connection is exempt from maxmemory-clients."),
     subcommand("NO-TOUCH", Exactly(3), Place::Connection, NOSCRIPT_ALWAYS)
         .docs("7.2.0", "Chooses whether this connection's commands mark keys as used."),
     subcommand("PAUSE", AtLeast(3), Place::Connection, ADMIN_ALWAYS)
+        .also(&[Flags::IGNORES_PAUSE])
+        .covers(Coverage::EveryNode)
         .docs("3.0.0", "Holds back all commands, or only writes, for the given milliseconds."),
     subcommand("QUORUM", AtLeast(2), Place::Connection, NOSCRIPT_ALWAYS)
         .docs("0.1.0", "Sets or returns the write and read quorums of the connection."),
@@ -133,12 +152,17 @@ const CLIENT: &[SubcommandSpec] = &[
         .tips(ON_ALL_NODES)
         .docs("2.6.9", "Labels this connection in CLIENT LIST and the slow log."),
     subcommand("TRACKING", AtLeast(3), Place::Connection, NOSCRIPT_ALWAYS)
+        .also(&[Flags::STARTS_PUSHES])
+        .covers(Coverage::Tracking)
         .docs("6.0.0", "Turns invalidation messages for cached keys on or off."),
     subcommand("TRACKINGINFO", Exactly(2), Place::Connection, NOSCRIPT_ALWAYS)
         .docs("6.2.0", "Shows this connection's tracking mode and prefixes."),
     subcommand("UNBLOCK", AtLeast(3), Place::Connection, ADMIN_ALWAYS)
+        .covers(Coverage::EveryNode)
         .docs("5.0.0", "Ends another client's wait with a timeout reply or an error."),
     subcommand("UNPAUSE", Exactly(2), Place::Connection, ADMIN_ALWAYS)
+        .also(&[Flags::IGNORES_PAUSE])
+        .covers(Coverage::EveryNode)
         .docs("6.2.0", "Ends a CLIENT PAUSE early."),
     subcommand("HELP", Exactly(2), Place::Connection, ALWAYS).docs("5.0.0", "Explains how to use CLIENT."),
 ];
@@ -167,12 +191,16 @@ const CONFIG: &[SubcommandSpec] = &[
         .docs("2.0.0", "Reads the settings whose names fit the given glob patterns."),
     subcommand("RESETSTAT", Exactly(2), Place::Connection, ADMIN_ALWAYS)
         .tips(ON_ALL_NODES)
+        .also(&[Flags::COUNTERS])
+        .covers(Coverage::Scoped(Scoped::ResetStats))
         .docs("2.0.0", "Sets the counters in INFO back to zero."),
     subcommand("REWRITE", Exactly(2), Place::Connection, ADMIN_ALWAYS)
         .tips(ON_ALL_NODES)
+        .covers(Coverage::Scoped(Scoped::Rewrite))
         .docs("2.8.0", "Saves the current settings in the file that this node started with."),
     subcommand("SET", AtLeast(4), Place::Connection, ADMIN_ALWAYS)
         .tips(ON_ALL_NODES)
+        .covers(Coverage::Scoped(Scoped::Configure))
         .docs("2.0.0", "Changes settings on this node without a restart."),
     subcommand("HELP", Exactly(2), Place::Connection, ALWAYS).docs("5.0.0", "Explains how to use CONFIG."),
 ];
@@ -213,8 +241,10 @@ const CLUSTER: &[SubcommandSpec] = &[
         .tips(&[NondeterministicOutput])
         .docs("3.0.0", "Lists slot ranges with the addresses that serve them."),
     subcommand("ADDSLOTS", AtLeast(3), Place::Control, CLUSTER_ADMIN)
+        .also(&[Flags::CHANGES_SLOTS])
         .docs("3.0.0", "Notes slots that this node will lead when it forms a cluster."),
     subcommand("ADDSLOTSRANGE", AtLeast(4), Place::Control, CLUSTER_ADMIN)
+        .also(&[Flags::CHANGES_SLOTS])
         .docs("7.0.0", "Notes ranges of slots that this node will lead when it forms a cluster."),
     subcommand("BUMPEPOCH", Exactly(2), Place::Control, CLUSTER_ADMIN)
         .tips(&[NondeterministicOutput])
@@ -222,26 +252,33 @@ const CLUSTER: &[SubcommandSpec] = &[
     subcommand("CANCELSLOTMIGRATIONS", Exactly(2), Place::Control, CLUSTER_ADMIN)
         .docs("9.0.0", "Cancels the slot migrations from this node."),
     subcommand("DELSLOTS", AtLeast(3), Place::Control, CLUSTER_ADMIN)
+        .also(&[Flags::CHANGES_SLOTS])
         .docs("3.0.0", "Takes back slots that CLUSTER ADDSLOTS has noted."),
     subcommand("DELSLOTSRANGE", AtLeast(4), Place::Control, CLUSTER_ADMIN)
+        .also(&[Flags::CHANGES_SLOTS])
         .docs("7.0.0", "Takes back ranges of slots that CLUSTER ADDSLOTS has noted."),
     subcommand("FLUSHSLOTS", Exactly(2), Place::Control, CLUSTER_ADMIN)
+        .also(&[Flags::CHANGES_SLOTS])
         .docs("3.0.0", "Takes back all slots that CLUSTER ADDSLOTS has noted."),
     subcommand("FORGET", Exactly(3), Place::Control, CLUSTER_ADMIN)
         .docs("3.0.0", "Moves the copies of a node that leads no slot, then removes it."),
     subcommand("GETSLOTMIGRATIONS", Exactly(2), Place::Control, CLUSTER_ADMIN)
         .docs("9.0.0", "Lists the running and recent slot migrations from this node."),
     subcommand("MIGRATESLOTS", AtLeast(4), Place::Control, CLUSTER_ADMIN)
+        .also(&[Flags::CHANGES_SLOTS])
         .docs("9.0.0", "Starts to hand ranges of this node's slots to other nodes."),
     subcommand("REPLICATE", Exactly(3), Place::Control, CLUSTER_ADMIN)
+        .also(&[Flags::CHANGES_SLOTS])
         .docs("3.0.0", "Gives this node a copy of every slot that another node leads."),
     subcommand("RESET", AtLeast(2), Place::Control, &[Flags::ADMIN, Flags::NOSCRIPT, Flags::STALE])
+        .also(&[Flags::CHANGES_SLOTS])
         .docs("3.0.0", "Confirms that this node is in no cluster, and takes back its noted slots."),
     subcommand("SAVECONFIG", Exactly(2), Place::Control, CLUSTER_ADMIN)
         .docs("3.0.0", "Replies OK, because every change of the cluster is stored at once."),
     subcommand("SET-CONFIG-EPOCH", Exactly(3), Place::Control, CLUSTER_ADMIN)
         .docs("3.0.0", "Replies OK on a lone node. The config group assigns the epochs."),
     subcommand("SETSLOT", AtLeast(4), Place::Control, CLUSTER_ADMIN)
+        .also(&[Flags::CHANGES_SLOTS])
         .docs("3.0.0", "Hands a slot to another node."),
     subcommand("SLOT-STATS", AtLeast(4), Place::Control, STALE)
         .tips(&[NondeterministicOutput, ToAllShards])

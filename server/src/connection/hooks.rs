@@ -19,7 +19,7 @@ use crate::execute::attempt::{Needs, admit};
 use crate::execute::observe::Observer;
 use crate::execute::script::may_write_by_flags;
 use crate::execute::view;
-use crate::plan::{View, is_publish, is_write};
+use crate::plan::View;
 
 impl Connection {
     /// Records the time of the executed requests before `end` that are not timed yet.
@@ -144,7 +144,7 @@ impl Connection {
     ) -> Result<(), Refusal> {
         let needs = Needs {
             flags: spec.flags_for(argv),
-            writes: is_write(spec) || spec.id == CommandId::Exec && self.multi.writes(),
+            writes: spec.is_write() || spec.id == CommandId::Exec && self.multi.writes(),
             paused_by: self.handle.is_paused(now).then(|| self.paused_by(spec, argv)).flatten(),
             is_relayed: false,
         };
@@ -153,7 +153,7 @@ impl Connection {
             Err(refusal) => return Err(self.rejection(spec, &refusal.into_text())),
             Ok(()) => {}
         }
-        if self.session.monitor.is_some() && (is_write(spec) || spec.flags.contains(Flags::READONLY)) {
+        if self.session.monitor.is_some() && (spec.is_write() || spec.flags.contains(Flags::READONLY)) {
             return Err(self.rejection(spec, "ERR Replica can't interact with the keyspace"));
         }
         if !self.multi.is_open() {
@@ -176,7 +176,7 @@ impl Connection {
 
     /// Whether `CLIENT PAUSE WRITE` holds a command up.
     fn counts_as_write(&self, spec: &CommandSpec, argv: Argv<'_>) -> bool {
-        may_write_by_flags(&self.handle, spec, argv) || is_publish(spec) || spec.id == CommandId::PfCount
+        may_write_by_flags(&self.handle, spec, argv) || spec.is_publish() || spec.id == CommandId::PfCount
     }
 
     /// Ends a request whose reply begins at `mark`. `wanted` is the `CLIENT REPLY` mode from before it.

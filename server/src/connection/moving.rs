@@ -9,7 +9,6 @@ use super::input::Input;
 use super::outbox::Outbox;
 use super::serve::Connection;
 use crate::execute::script::Program;
-use crate::plan::is_script;
 use crate::worker::Habit;
 
 impl Connection {
@@ -28,7 +27,7 @@ impl Connection {
             Subscribe | PSubscribe | SSubscribe | Monitor => Habit::GetsPushes,
             Client if argv.get(1).eq_ignore_ascii_case(b"TRACKING") => Habit::GetsPushes,
             _ if spec.place == Place::AllShards => Habit::MayTakeLong,
-            _ if is_script(spec)
+            _ if spec.is_script()
                 && self.handle.is_gathering()
                 && Program::find(&self.handle, spec, argv).is_ok_and(|program| program.may_take_long()) =>
             {

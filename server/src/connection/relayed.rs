@@ -22,7 +22,7 @@ use super::work::Task;
 use crate::execute::observe::Observer;
 use crate::execute::session::execute_in_session;
 use crate::execute::{each_shard, error_reply};
-use crate::plan::{Plan, Relayed, is_script};
+use crate::plan::{Plan, Relayed};
 use crate::relay::driver::Publishing;
 use crate::relay::{Relay, RelayedReply, describe};
 
@@ -70,7 +70,7 @@ impl Connection {
                 return self.fail(&text);
             }
         };
-        let is_script = is_script(command.spec);
+        let is_script = command.spec.is_script();
         if is_script && let Some(own) = self.slot_for_direct_transaction(now, &description, command, &[]) {
             let options = self.user_name().map(|user| Options { user: Some(user), ..Options::default() });
             return self.run_transaction_directly(now, &own, description.traits, command, options);

@@ -12,7 +12,7 @@ use carousel_shard::Refusal;
 
 use super::serve::Connection;
 use crate::execute::script::Program;
-use crate::plan::{Plan, Relayed, View, is_script, route};
+use crate::plan::{Plan, Relayed, View, route};
 use crate::worker::ShardHandle;
 
 pub(crate) const READ_ONLY: &str = "READONLY You can't write against a read only replica.";
@@ -20,7 +20,7 @@ pub(crate) const READ_ONLY: &str = "READONLY You can't write against a read only
 /// Whether a read-only replica port refuses a command. `EXEC` asks again, because a script may be loaded after it was queued.
 pub(crate) fn is_write_at_replica(handle: &ShardHandle, spec: &'static CommandSpec, argv: Argv<'_>) -> bool {
     let is_writing_script =
-        is_script(spec) && Program::find(handle, spec, argv).is_ok_and(|program| !program.is_read_only);
+        spec.is_script() && Program::find(handle, spec, argv).is_ok_and(|program| !program.is_read_only);
     handle.has_other_members() && (is_writing_script || spec.flags_for(argv).contains(Flags::WRITE))
 }
 

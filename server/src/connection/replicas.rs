@@ -18,7 +18,6 @@ use super::input::Input;
 use super::serve::Connection;
 use crate::execute::blocking::deadline_ns;
 use crate::execute::{Failure, error_reply, reply_of};
-use crate::plan::may_write;
 use crate::relay::{Copies, QuorumCheck, ReplicaPolls};
 use crate::worker::{ShardHandle, WrittenSlots};
 
@@ -85,7 +84,7 @@ impl Connection {
         execution: impl Future<Output = Vec<u8>>,
     ) -> Vec<u8> {
         let check =
-            QuorumCheck::begin(&self.router, self.session.write_quorum.filter(|_| may_write(command.spec)));
+            QuorumCheck::begin(&self.router, self.session.write_quorum.filter(|_| command.spec.may_write()));
         let reply = execution.await;
         let Some(check) = check.filter(|_| !reply.starts_with(b"-")) else { return reply };
         let mut slots = if command.spec.id == CommandId::FlushAll { Vec::new() } else { command.slots() };

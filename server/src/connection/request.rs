@@ -28,9 +28,7 @@ use crate::execute::transaction::footprint::Footprint;
 use crate::execute::transaction::{OVERTAKEN_NS, Transaction};
 use crate::execute::{Executed, caller, each_shard, error_reply, malformed, node_scan, script, takes_steps};
 use crate::plan::OneShard;
-use crate::plan::{
-    CROSS_SLOT, Plan, Rejection, Relayed, Target, may_write, plan, route_forwarded, uses_database,
-};
+use crate::plan::{CROSS_SLOT, Plan, Rejection, Relayed, Target, plan, route_forwarded, uses_database};
 use crate::relay::all_nodes::scope::Scoped;
 use crate::worker::Waits;
 
@@ -139,7 +137,7 @@ impl Connection {
             let forwards = self.session.forwards && !self.multi.is_open();
             let plan = route_forwarded(spec, argv, slot, caller, forwards, &self.view);
             return self.run_plan(now, plan, spec, argv);
-        } else if self.handle.is_in_cluster() && may_write(spec) {
+        } else if self.handle.is_in_cluster() && spec.may_write() {
             self.written.note(slot);
         }
         if self.multi.is_open() && !is_never_queued(spec) {
@@ -207,7 +205,7 @@ impl Connection {
                     return later(Task::Script(running));
                 };
                 let executed = self.take_transacted(transacted?);
-                self.reply_with(executed, may_write(spec))
+                self.reply_with(executed, spec.may_write())
             }
             Plan::Transaction => self.run_transaction(now, spec, argv),
             Plan::ClusterScanStart if let Some(text) = &*self.handle.node.refusal.load() => refused(&**text),
@@ -351,7 +349,7 @@ impl Connection {
         let start = self.batch.out.len();
         let result = transaction.execute(spec, argv, target, &mut self.batch.out);
         let waits = transaction.finish();
-        result.map(|()| self.replied(waits, may_write(spec), start))
+        result.map(|()| self.replied(waits, spec.may_write(), start))
     }
 
     /// Spares a `SCAN` the way to the threads of its shards.

@@ -16,7 +16,7 @@ use super::serve::Connection;
 use super::work::Task;
 use crate::execute::Failure;
 use crate::execute::blocking::deadline_ns;
-use crate::plan::{Plan, may_write};
+use crate::plan::Plan;
 use crate::relay::blocking::background::{BackgroundWaits, Call};
 
 /// A connection's waits, and the permissions that they were last checked against.
@@ -70,7 +70,7 @@ impl Connection {
         if self.lacks_map {
             self.await_map(now, Plan::BlockingInCluster, command.spec)?;
         }
-        let write_quorum = self.session.write_quorum.filter(|_| may_write(command.spec));
+        let write_quorum = self.session.write_quorum.filter(|_| command.spec.may_write());
         let call = Call { command, version: self.session.version, write_quorum };
         match self.checked_waits().start(id, call) {
             Ok(()) => self.reply(|out| out.ok()),

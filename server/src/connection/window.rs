@@ -12,7 +12,6 @@ use carousel_shard::command::OwnedCommand;
 
 use super::bounds::reuse;
 use crate::plan::first_slot;
-use crate::plan::{is_script, may_write};
 use crate::worker::ShardHandle;
 
 /// Requests parsed ahead.
@@ -206,7 +205,7 @@ impl Window {
             let slot = database.place(slot);
             if let Some(shard) = handle.enter_if_free(handle.owner(slot)) {
                 shard.core.prefetch_slot(slot, database);
-                if shard.is_member() && may_write(spec) {
+                if shard.is_member() && spec.may_write() {
                     shard.core.slots.prefetch_write(slot);
                 }
             }
@@ -240,11 +239,11 @@ impl Window {
                 own &= own - 1;
                 if let Ahead { spec: Some(spec), slot: Some(slot), start, end, source: Source::Input } =
                     self.requests[n]
-                    && let key = if is_script(spec) { 3 } else { spec.keys.first as usize }
+                    && let key = if spec.is_script() { 3 } else { spec.keys.first as usize }
                     && key < self.args[n].len()
                 {
                     written[writes] = database.place(slot);
-                    writes += usize::from(may_write(spec));
+                    writes += usize::from(spec.may_write());
                     let argv = Argv::new(&input[start..end], &self.args[n]);
                     self.keys.push(shard.core.tables.key_at(database.place(slot), database, argv.get(key)));
                 }

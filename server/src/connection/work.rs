@@ -27,7 +27,7 @@ use crate::execute::command::{execute_at_owner, execute_locked};
 use crate::execute::observe::Observer;
 use crate::execute::transaction::exec::{Exec, refusal_of_exec};
 use crate::execute::{Executed, Failure, Timed, Transacted, debug, each_shard, migrate, reply_of};
-use crate::plan::{OneShard, Plan, Target, is_script, may_write};
+use crate::plan::{OneShard, Plan, Target};
 use crate::relay::all_nodes::scope::Scoped;
 use crate::worker::Stopped;
 
@@ -106,11 +106,11 @@ impl Connection {
         self.batch.request_bytes = command.len_bytes();
         self.observer.track(&handle, command.borrowed());
         // `MONITOR` shows a command that waits when it arrives.
-        if !is_exec && !is_script(command.spec) {
+        if !is_exec && !command.spec.is_script() {
             self.observer.show(&handle, command.borrowed(), false);
         }
-        let writes = may_write(command.spec)
-            || matches!(&task, Task::Exec(exec) if exec.commands().any(|one| may_write(one.spec)));
+        let writes = command.spec.may_write()
+            || matches!(&task, Task::Exec(exec) if exec.commands().any(|one| one.spec.may_write()));
         if self.session.relays() && (writes || matches!(task, Task::RelayedExec(..))) {
             // Only a blocking command is sure to stay with its keys.
             match task {

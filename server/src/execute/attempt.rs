@@ -12,7 +12,6 @@ use carousel_shard::{CommitWait, Consistency, Refusal, Request, Shard};
 
 use super::command::may_visit;
 use super::observe::note_flush;
-use crate::plan::may_write;
 use crate::worker::{Parked, ShardGuard, ShardHandle};
 
 pub(super) const CANNOT_SAVE: &str = "MISCONF The last checkpoint has failed, and without a log a restart finds nothing newer: writes are refused \
@@ -123,8 +122,8 @@ pub(crate) fn attempt<'a>(
     let mut shard = handle.enter_for(shard, needs_primary.then_some(request.slot))?;
     // The request is admitted under the mutex, because a pause that begins meanwhile checks each shard only once.
     match is_relayed {
-        true => admit_relayed(handle, now, shard.id, request.slot, may_write(spec))?,
-        false => admit(handle, now, Needs::on_keys(spec.flags, may_write(spec), false))?,
+        true => admit_relayed(handle, now, shard.id, request.slot, spec.may_write())?,
+        false => admit(handle, now, Needs::on_keys(spec.flags, spec.may_write(), false))?,
     }
     if !shard.is_own() && !may_visit(&shard, command) {
         return Err(Refusal::NotAlone);

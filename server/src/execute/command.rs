@@ -12,7 +12,7 @@ use super::search::in_transaction::may_search;
 use super::transaction::footprint::Footprint;
 use super::transaction::{Transaction, is_brief};
 use super::{Executed, Failure, Timed, copy};
-use crate::plan::{OneShard, is_script};
+use crate::plan::OneShard;
 use crate::worker::{ShardGuard, ShardHandle, waits_on};
 
 /// Whether this thread may execute a command on another thread's shard. A slow one would stall both threads.
@@ -23,7 +23,7 @@ pub(crate) fn may_visit(shard: &ShardGuard<'_>, command: CommandRef<'_>) -> bool
     if covers_shard && shard.handle.has_other_members() {
         return false;
     }
-    is_brief(shard, database, spec, argv) && !(is_script(spec) && may_search(shard.handle, command))
+    is_brief(shard, database, spec, argv) && !(spec.is_script() && may_search(shard.handle, command))
 }
 
 /// Executes a command on its shard's own thread, as soon as its slot allows.

@@ -19,7 +19,6 @@ use carousel_shard::command::OwnedCommand;
 
 use parking_lot::Mutex;
 
-use crate::plan::is_script;
 use crate::worker::ShardHandle;
 
 /// Takes what the commands of one client do.
@@ -115,7 +114,7 @@ impl Observer {
         CommandRef { spec, argv, database }: CommandRef<'_>,
         is_new: &dyn Fn(&[u8]) -> bool,
     ) {
-        let is_read = spec.flags_for(argv).contains(Flags::READONLY) || is_script(spec);
+        let is_read = spec.flags_for(argv).contains(Flags::READONLY) || spec.is_script();
         let keys = spec.key_indices(argv).map(|index| argv.get(index));
         for key in keys.filter(|key| !spec.routes_by_other_than_keys() && is_new(key)) {
             let slot = database.slot_of(key);
@@ -153,7 +152,7 @@ impl Observer {
         reply: &[u8],
         spent_ns: Option<u64>,
     ) {
-        if !is_script(command.spec) {
+        if !command.spec.is_script() {
             self.show(handle, command, false);
         }
         self.count(handle, command, reply, spent_ns);

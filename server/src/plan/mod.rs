@@ -166,7 +166,7 @@ fn route_in_home(
     let home = home_of(spec, argv, database)?;
     let target = view.target_of(home);
     match (spec.place_for(argv), spec.id) {
-        _ if is_script(spec) => Some(Plan::Script(Some(home))),
+        _ if spec.is_script() => Some(Plan::Script(Some(home))),
         (_, ClusterScan) => None,
         (Place::Blocking, _) if may_block(spec, argv) => Some(Plan::Blocking(target)),
         (Place::Key | Place::Blocking, _)
@@ -308,7 +308,7 @@ fn route_other(
         }
         Place::AllShards => {
             // Where commands can span shards, a read must not see half of one.
-            let is_atomic = is_write(spec) || view.may_cross_slots;
+            let is_atomic = spec.is_write() || view.may_cross_slots;
             if is_spread && !is_atomic { Plan::EachShard(Target::All) } else { Plan::Data(Target::All) }
         }
         Place::Key if spec.id == CommandId::CoExec && spans_slots(argv) => {
@@ -330,7 +330,7 @@ fn route_other(
             match place {
                 Place::Blocking if may_block(spec, argv) => Plan::Blocking(target),
                 Place::Remote => Plan::Migrate,
-                _ if is_script(spec) => Plan::Script(slot),
+                _ if spec.is_script() => Plan::Script(slot),
                 _ if view.may_cross_slots && is_copy(spec, argv) => Plan::Copy(target),
                 _ => Plan::Data(target),
             }
@@ -369,7 +369,7 @@ impl View {
 /// The slot of a request's first key, if it has a key. The arity need not have been checked.
 #[inline]
 pub(crate) fn first_slot(spec: &CommandSpec, argv: Argv<'_>) -> Option<SlotId> {
-    if spec.keys.option == KeyOption::Keys || is_script(spec) {
+    if spec.keys.option == KeyOption::Keys || spec.is_script() {
         return spec.key_indices(argv).next().map(|index| key_slot(argv.get(index)));
     }
     let first = spec.keys.first;
@@ -404,23 +404,6 @@ fn named_shard(spec: &CommandSpec, argv: Argv<'_>, shard_count: u16) -> ShardId 
     slot.map_or(ShardId(0), |slot| ShardId::of_slot(slot, shard_count))
 }
 
-#[inline]
-pub(crate) fn is_write(spec: &CommandSpec) -> bool {
-    spec.flags.contains(Flags::WRITE)
-}
-
-#[inline]
-pub(crate) fn is_script(spec: &CommandSpec) -> bool {
-    use CommandId::{Eval, EvalRo, EvalSha, EvalShaRo, FCall, FCallRo};
-    matches!(spec.id, Eval | EvalSha | FCall | EvalRo | EvalShaRo | FCallRo)
-}
-
-/// Whether a command writes, or is a script that may.
-#[inline]
-pub(crate) fn may_write(spec: &CommandSpec) -> bool {
-    is_write(spec) || matches!(spec.id, CommandId::Eval | CommandId::EvalSha | CommandId::FCall)
-}
-
 /// Whether a command uses more than the slots of its keys.
 pub(crate) fn uses_all_slots(spec: &CommandSpec, argv: Argv<'_>) -> bool {
     matches!(spec.place_for(argv), Place::AllShards | Place::Slot) || reads_unnamed_keys(spec, argv)
@@ -430,12 +413,8 @@ pub(crate) fn uses_all_slots(spec: &CommandSpec, argv: Argv<'_>) -> bool {
 pub(crate) fn uses_database(spec: &CommandSpec, slot: Option<SlotId>) -> bool {
     use CommandId::{FlushDb, Keys, RandomKey, Scan};
     slot.is_some() && !spec.routes_by_other_than_keys()
-        || is_script(spec)
+        || spec.is_script()
         || matches!(spec.id, Keys | Scan | RandomKey | FlushDb)
-}
-
-pub(crate) fn is_publish(spec: &CommandSpec) -> bool {
-    matches!(spec.id, CommandId::Publish | CommandId::SPublish)
 }
 
 /// Whether the command is a `SORT` with patterns.

@@ -6,7 +6,7 @@ use carousel_protocol::Database;
 use carousel_protocol::command_table::{CommandId, CommandSpec, Group};
 use carousel_protocol::resp::Argv;
 
-use super::{first_slot, is_script, uses_database};
+use super::{first_slot, uses_database};
 
 /// Whether a command of a client in this database must wait.
 pub(crate) fn waits_for_mode(
@@ -20,7 +20,7 @@ pub(crate) fn waits_for_mode(
         return holds_requests(modes);
     }
     // A script of any database may select a paused one.
-    if is_script(spec) && holds_requests(modes) {
+    if spec.is_script() && holds_requests(modes) {
         return true;
     }
     if named_destination(spec, argv).is_some_and(|(other, _)| is_paused(other)) {

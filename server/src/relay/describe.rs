@@ -11,7 +11,7 @@ use carousel_shard::command::CommandRef;
 use super::Router;
 use crate::execute::databases::crosses_databases;
 use crate::execute::script::Program;
-use crate::plan::{is_script, reads_unnamed_keys};
+use crate::plan::reads_unnamed_keys;
 
 /// Describes a request. `commands` are data commands, queries and scripts. `watched` has the slots of watched keys.
 ///
@@ -43,7 +43,7 @@ pub(crate) fn describe<'a>(
         names_all_keys &= home.is_some() || !reads_unnamed_keys(spec, argv);
         names_all_keys &= !crosses_databases(handle, command);
         traits.add(spec);
-        if !is_script(spec) {
+        if !spec.is_script() {
             continue;
         }
         let program = Program::find(handle, spec, argv)?;

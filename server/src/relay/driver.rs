@@ -38,7 +38,6 @@ use super::{Lost, Router};
 use crate::execute::blocking::has_gone;
 use crate::execute::observe::{Observer, wanted};
 use crate::execute::{error_reply, script};
-use crate::plan::is_publish;
 use crate::worker::{ShardHandle, Since};
 
 /// The relay's reply to a request.
@@ -162,7 +161,7 @@ impl Relay {
     ) -> RequestId {
         self.is_due = true;
         self.set_in_flight(true);
-        let publishes = traits.publishes && matches!(reach, Reach::Slot(_)) && !is_publish(request.spec);
+        let publishes = traits.publishes && matches!(reach, Reach::Slot(_)) && !request.spec.is_publish();
         let id = self.sender.add(reach, traits, request, options);
         if traits.carries_messages {
             let version = self.router.handle.node.map().version();
@@ -493,7 +492,7 @@ impl Relay {
         let command = OwnedCommand::from(request);
         let mut observer = self.observer.clone();
         let since_ns = router.handle.now().mono_ns;
-        if is_publish(request.spec) {
+        if request.spec.is_publish() {
             return router.publish(&command, Some(&observer)).boxed_local();
         }
         if !options.tracks_reads {

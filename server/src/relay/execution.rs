@@ -27,7 +27,6 @@ use crate::execute::messages::{Finished, Underway};
 use crate::execute::observe::Observer;
 use crate::execute::transaction::exec::{Atomic, Ran, execute_relayed, refusal_of_exec};
 use crate::execute::{error_reply, script};
-use crate::plan::{is_publish, is_script, may_write};
 use crate::worker::{ShardGuard, ShardHandle};
 
 const REPLY_TOO_LONG: &str =
@@ -226,7 +225,7 @@ impl Execution {
         let Self { shard, receiver, requests, results, .. } = self;
         let request = requests.get(self.next);
         let options = requests.options(self.next);
-        if request.spec.id == CommandId::Exec || is_script(request.spec) || is_publish(request.spec) {
+        if request.spec.id == CommandId::Exec || request.spec.is_script() || request.spec.is_publish() {
             return Err(Refusal::NotAlone);
         }
         let terms = Terms {
@@ -235,7 +234,7 @@ impl Execution {
                 write_quorum: requests.write_quorum(self.next),
                 ..Consistency::default()
             },
-            stamp: may_write(request.spec).then_some(&mut receiver.stamp),
+            stamp: request.spec.may_write().then_some(&mut receiver.stamp),
             is_relayed: true,
             follows_offers,
             waiter: options.and_then(|options| options.waiter),

@@ -22,7 +22,7 @@ use super::{Router, given_up};
 use crate::execute::attempt::admit_relayed;
 use crate::execute::reply_of;
 use crate::execute::search::{
-    Asked, Primaries, Reader, Source, deadline_ns, execute_task, home_of_index, is_query, writer,
+    Asked, Primaries, Reader, Source, deadline_ns, execute_task, home_of_index, writer,
 };
 use crate::worker::indexing::SearchHost;
 use crate::worker::{ShardHandle, waits_on};
@@ -67,7 +67,7 @@ impl Router {
     ) -> Result<(), Error> {
         let reader = Reader { handle: &self.handle, source: Source::Primaries(&**self) };
         let id = command.spec.id;
-        if is_query(command.spec) || id == CommandId::FtCursor {
+        if command.spec.is_query() || id == CommandId::FtCursor {
             return reader.read(caller, command, out).await;
         }
         let arguments: Vec<_> = command.argv().iter().skip(1).collect();

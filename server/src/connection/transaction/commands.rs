@@ -15,7 +15,7 @@ use crate::execute::search::may_query_in_transaction;
 use crate::execute::transaction::exec::{Exec, NotNow, refusal_of_exec};
 use crate::execute::transaction::footprint::key_slots;
 use crate::execute::{error_reply, reply_of};
-use crate::plan::{CROSS_SLOT, may_write};
+use crate::plan::CROSS_SLOT;
 use crate::relay::transaction::across::RelayedWatch;
 use crate::worker::ShardGuard;
 
@@ -138,7 +138,7 @@ impl Connection {
     fn exec_here(&mut self, now: Now, exec: Exec) -> Flow {
         exec.commands().for_each(|command| self.make_way_for_flush(command.spec));
         let start = self.batch.out.len();
-        let writes = exec.commands().any(|command| may_write(command.spec));
+        let writes = exec.commands().any(|command| command.spec.may_write());
         if exec.commands().any(|command| self.is_saved_after(command.spec)) {
             return later(Task::Exec(exec));
         }

@@ -14,7 +14,7 @@ use carousel_protocol::{Database, SlotId};
 use carousel_shard::command::OwnedCommand;
 use carousel_shard::distributed::Check;
 
-use crate::plan::{Limits, may_write};
+use crate::plan::Limits;
 use crate::relay::transaction::across::RelayedWatch;
 use crate::worker::ShardHandle;
 
@@ -80,7 +80,7 @@ impl Multi {
 
     /// Whether EXEC would write.
     pub(crate) fn writes(&self) -> bool {
-        self.commands().iter().any(|command| may_write(command.spec))
+        self.commands().iter().any(|command| command.spec.may_write())
     }
 
     /// `MULTI`. Returns false if a transaction is already open.

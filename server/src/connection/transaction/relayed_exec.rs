@@ -28,11 +28,10 @@ use crate::connection::work::Task;
 use crate::execute::observe::Observer;
 use crate::execute::script::Program;
 use crate::execute::search::in_transaction::NOT_UNSHARDED;
-use crate::execute::search::is_query;
 use crate::execute::session::{execute_in_session, login_after};
 use crate::execute::transaction::exec::{aborted_because, refusal_at_exec};
 use crate::execute::{error_reply, reply_of};
-use crate::plan::{Plan, Relayed, is_publish, is_script, route_owned};
+use crate::plan::{Plan, Relayed, route_owned};
 use crate::relay::transaction::across::RelayedWatch;
 use crate::relay::{Router, describe};
 use crate::worker::ShardHandle;
@@ -86,7 +85,7 @@ fn on_keys(parts: &[Part]) -> impl Iterator<Item = &OwnedCommand> {
 
 /// Whether the keys that a command uses are known only when it runs.
 fn is_checked_at_primary(spec: &CommandSpec) -> bool {
-    is_script(spec) || is_query(spec)
+    spec.is_script() || spec.is_query()
 }
 
 impl Connection {
@@ -123,7 +122,7 @@ impl Connection {
         }
         let has_sequel = !parts.iter().all(Part::is_on_keys);
         let needs_session =
-            |part: &Part| matches!(part, Part::Later(command, _) if !is_publish(command.spec));
+            |part: &Part| matches!(part, Part::Later(command, _) if !command.spec.is_publish());
         if parts.iter().any(needs_session) || has_sequel && self.is_monitored() {
             return later(Task::RelayedExec(parts, Description { reach, traits }));
         }
@@ -203,7 +202,7 @@ impl Connection {
                 is_flush(command.spec)
                     || command.spec.group_id() == Group::PubSub
                         && command.spec.id != CommandId::PubSub
-                        && !is_publish(command.spec)
+                        && !command.spec.is_publish()
             }
             _ => false,
         };
@@ -275,7 +274,7 @@ impl Connection {
                 _ if spec.id == CommandId::Debug && spec.place_for(argv) != spec.place => {
                     reply = error_reply(DEBUG_IN_EXEC)
                 }
-                _ if is_script(spec)
+                _ if spec.is_script()
                     && let Err(text) = Program::find(handle, spec, argv) =>
                 {
                     reply = error_reply(&text)

@@ -36,8 +36,8 @@ use crate::execute::transaction::footprint::{SlotSet, key_slots};
 use crate::execute::{copy, error_reply, view};
 use crate::plan::OneShard;
 use crate::plan::{
-    Limits, Plan, Rejection, Relayed, Target, View, first_slot, is_permitted, is_publish, is_write, plan,
-    reads_unnamed_keys, uses_all_slots,
+    Limits, Plan, Rejection, Relayed, Target, View, first_slot, is_permitted, plan, reads_unnamed_keys,
+    uses_all_slots,
 };
 use crate::worker::ShardHandle;
 
@@ -206,7 +206,7 @@ impl Host<'_> {
                     .denied(&self.handle, account, command, carousel_acl::Context::Script)
                     .into())
             }
-            _ if self.program.is_read_only && (is_write(spec) || is_publish(spec)) => {
+            _ if self.program.is_read_only && (spec.is_write() || spec.is_publish()) => {
                 Err("ERR Write commands are not allowed from read-only scripts.".into())
             }
             Plan::Reject(_) => Err(self.outside_slot(OTHER_SLOT).into()),
@@ -249,11 +249,11 @@ impl Host<'_> {
         command: OwnedCommand,
         out: &mut Vec<u8>,
     ) -> Result<(), Cow<'static, str>> {
-        if is_publish(command.spec) && self.session.relays() {
+        if command.spec.is_publish() && self.session.relays() {
             self.context.publish(command, true, out);
             return Ok(());
         }
-        if is_publish(command.spec) && self.handle.takes_message(&command) {
+        if command.spec.is_publish() && self.handle.takes_message(&command) {
             self.context.publish_unrelayed(command, out);
             return Ok(());
         }
@@ -403,7 +403,7 @@ impl Host<'_> {
         }
         let had_effects = self.context.has_effects;
         let transaction = self.context.transaction();
-        let is_first_write = is_write(spec) && !transaction.has_begun;
+        let is_first_write = spec.is_write() && !transaction.has_begun;
         let grows = spec.flags_for(argv).contains(Flags::DENYOOM);
         let slots = || {
             spec.key_indices(argv).map(|index| match target {
@@ -418,7 +418,7 @@ impl Host<'_> {
         if is_checked && transaction.is_out_of_memory(slots()) {
             return Err(OUT_OF_MEMORY.into());
         }
-        if is_write(spec) {
+        if spec.is_write() {
             if !self.has_written && self.handle.node.cannot_save() {
                 return Err(CANNOT_SAVE.into());
             }
@@ -459,7 +459,7 @@ impl Host<'_> {
             Target::One(OneShard { shard, scope: Scope::Slot, slot })
                 if !is_wide && transaction.has_slot(shard, slot) =>
             {
-                if is_write(spec) && !transaction.has_begun {
+                if spec.is_write() && !transaction.has_begun {
                     transaction.reserve_for(spec, argv, &[shard])?;
                 }
             }
@@ -476,7 +476,7 @@ impl Host<'_> {
                     if is_wide { SlotSet::all(handle) } else { SlotSet::of(handle, key_slots(spec, argv)) };
                 let shards: Vec<_> = slots.parts().iter().map(|(shard, _)| *shard).collect();
                 suspender.wait(transaction.extend(slots))?;
-                if is_write(spec) {
+                if spec.is_write() {
                     transaction.reserve_for(spec, argv, &shards)?;
                 }
             }

@@ -9,7 +9,6 @@ use carousel_protocol::resp::number::parse_i64;
 use carousel_protocol::resp::{Argv, Version};
 use carousel_script::{Engine, Flags, Function, Host, Mentions, RunHistory, Script};
 
-use crate::plan::{is_script, may_write};
 use crate::worker::ShardHandle;
 
 thread_local! {
@@ -78,9 +77,9 @@ pub(crate) fn cache(handle: &ShardHandle, source: &[u8]) {
 pub(crate) fn may_write_by_flags(handle: &ShardHandle, spec: &CommandSpec, argv: Argv<'_>) -> bool {
     let has_no_writes = || match spec.id {
         CommandId::Eval => Script::flags_of(argv.get(1)).contains(Flags::NO_WRITES),
-        _ => is_script(spec) && Program::find(handle, spec, argv).is_ok_and(|program| program.is_read_only),
+        _ => spec.is_script() && Program::find(handle, spec, argv).is_ok_and(|program| program.is_read_only),
     };
-    may_write(spec) && !has_no_writes()
+    spec.may_write() && !has_no_writes()
 }
 
 impl Program {
@@ -174,7 +173,7 @@ impl Program {
             Code::Function(function) => (function.flags(), true),
         };
         let no_writes = flags.contains(Flags::NO_WRITES);
-        let is_ro_command = !may_write(spec);
+        let is_ro_command = !spec.may_write();
         if flags.contains(Flags::NO_CLUSTER)
             && handle.node.is_cluster()
             && !handle.node.clients.is_standalone()

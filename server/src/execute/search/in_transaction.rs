@@ -9,13 +9,12 @@ use carousel_shard::Refusal;
 use carousel_shard::command::CommandRef;
 use carousel_shard::command::{Caller, OwnedCommand};
 
-use super::{is_query, query_in_transaction};
+use super::query_in_transaction;
 use crate::execute::context::{Context, Keyspace};
 use crate::execute::error_reply;
 use crate::execute::script::Program;
 use crate::execute::transaction::Transaction;
 use crate::execute::transaction::footprint::Footprint;
-use crate::plan::is_script;
 use crate::worker::ShardHandle;
 use crate::worker::indexing::HeldSlot;
 
@@ -27,8 +26,8 @@ const ON_COPIES: &str =
 /// Whether a command of a transaction will probably use indexes. They belong to the thread of their shard.
 #[inline]
 pub(crate) fn may_search(handle: &ShardHandle, CommandRef { spec, argv, database }: CommandRef<'_>) -> bool {
-    is_query(spec)
-        || is_script(spec)
+    spec.is_query()
+        || spec.is_script()
             && database.lasting_home().is_some()
             && !handle.node.search.catalog.load().definitions().is_empty()
             && Program::find(handle, spec, argv).is_ok_and(|program| program.may_search(argv))

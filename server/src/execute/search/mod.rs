@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use carousel_acl::{Context, Denial};
 use carousel_cluster::SlotMask;
-use carousel_protocol::command_table::{CommandSpec, Flags, Group};
+use carousel_protocol::command_table::CommandSpec;
 use carousel_protocol::resp::{ReplyWriter, Version};
 use carousel_protocol::{Database, SlotId};
 use carousel_search::limits::QUERY_STEP_NS;
@@ -49,12 +49,6 @@ pub(crate) trait Primaries {
     fn are_several(&self) -> bool;
 }
 
-/// Whether a command only reads indexes. `FT.CURSOR` does not count, because a cursor belongs to one node.
-#[inline]
-pub(crate) fn is_query(spec: &CommandSpec) -> bool {
-    spec.group_id() == Group::Search && spec.flags.contains(Flags::READONLY)
-}
-
 /// The database's home, if that has all keys which the index can have.
 pub(crate) fn home_of_index(index: &Definition, database: Database) -> Option<SlotId> {
     database.lasting_home().filter(|_| index.prefixes.iter().all(|prefix| database.keeps_at_home(prefix)))
@@ -63,7 +57,7 @@ pub(crate) fn home_of_index(index: &Definition, database: Database) -> Option<Sl
 /// Whether a command is a query that a relayed transaction or script may run in this database.
 #[inline]
 pub(crate) fn may_query_in_transaction(handle: &ShardHandle, spec: &CommandSpec, database: Database) -> bool {
-    is_query(spec) && handle.node.map().state.databases.route(database).lasting_home().is_some()
+    spec.is_query() && handle.node.map().state.databases.route(database).lasting_home().is_some()
 }
 
 /// The reply to a query of a transaction. It must run on the thread of the slot's shard, and waits only while that writes an index.

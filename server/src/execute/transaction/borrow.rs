@@ -10,7 +10,7 @@ use carousel_shard::{LockRequest, Refusal};
 
 use super::Transaction;
 use super::footprint::{Need, RESULT_BYTES_RESERVED, SlotSet, key_slots};
-use crate::plan::{first_slot, is_write};
+use crate::plan::first_slot;
 
 thread_local! {
     static BORROWER: RefCell<Option<Box<Borrower>>> = const { RefCell::new(None) };
@@ -23,7 +23,7 @@ impl Transaction {
         argv: Argv<'_>,
         out: &mut Vec<u8>,
     ) -> Result<(), Refusal> {
-        if self.footprint.has_scripts && is_write(spec) {
+        if self.footprint.has_scripts && spec.is_write() {
             let mut need = Need::default();
             need.add(&self.handle, spec, argv);
             need.check_length()?;

@@ -5,7 +5,6 @@ use carousel_protocol::command_table::{CommandId, CommandSpec, Flags, Place};
 use carousel_protocol::resp::Argv;
 use carousel_protocol::resp::number::parse_i64;
 
-use crate::plan::is_script;
 use crate::worker::ShardGuard;
 
 /// A command on keys of at most this size is brief.
@@ -34,7 +33,7 @@ pub(crate) fn is_brief(
     spec.flags.contains(Flags::FAST)
         || is_brief_on_any_key(spec, argv)
         || spec.is_coordination()
-        || is_script(spec)
+        || spec.is_script()
         || spec.place_for(argv) != Place::Key
         || argv.len() <= BRIEF_ITEMS && spec.key_indices(argv).all(is_small)
 }

@@ -28,11 +28,10 @@ use crate::execute::migrate_target::PollGone;
 use crate::execute::observe::Observer;
 use crate::execute::script::Program;
 use crate::execute::search::in_transaction::{begin_with_indexes, may_search};
-use crate::execute::search::is_query;
 use crate::execute::session::{detached_session, execute_in_session};
 use crate::execute::{Failure, Transacted, caller, copy, each_shard, error_reply, migrate, script, view};
 use crate::plan::OneShard;
-use crate::plan::{CROSS_SLOT, Plan, Target, View, is_publish, is_script, is_write, may_write, route_owned};
+use crate::plan::{CROSS_SLOT, Plan, Target, View, route_owned};
 use crate::worker::{ShardGuard, ShardHandle};
 
 const EXEC_REPLIES_TOO_LONG: &str =
@@ -265,7 +264,7 @@ pub(crate) async fn execute_relayed(
         }
         None => (Transaction::begin(handle, caller, footprint).await?, None),
     };
-    if !is_script(spec) {
+    if !spec.is_script() {
         transaction.begin_exec();
     }
     let now = transaction.now;
@@ -284,7 +283,7 @@ pub(crate) async fn execute_relayed(
         core.slots.admit_stamp(slot, stamp)?;
         commands
             .iter()
-            .try_for_each(|command| core.admit_database(command.database, may_write(command.spec)))?;
+            .try_for_each(|command| core.admit_database(command.database, command.spec.may_write()))?;
         if let [first, _, ..] = &commands[..]
             && first.database.lasting_home() == Some(slot)
             && let Some(pace) =
@@ -358,7 +357,7 @@ pub(crate) async fn execute_relayed(
 
 /// Whether a command is a script that may need more than the slot of its declared keys.
 fn may_leave_slot(handle: &ShardHandle, command: &OwnedCommand) -> bool {
-    is_script(command.spec)
+    command.spec.is_script()
         && Program::find(handle, command.spec, command.argv()).is_ok_and(|program| program.may_leave_slot())
 }
 
@@ -369,7 +368,7 @@ pub(super) fn steps_on(
 ) -> impl Iterator<Item = (OwnedCommand, Plan)> {
     let slot = if let Target::One(OneShard { slot, .. }) = target { Some(slot) } else { None };
     commands.into_iter().map(move |command| {
-        if is_script(command.spec) { (command, Plan::Script(slot)) } else { (command, Plan::Data(target)) }
+        if command.spec.is_script() { (command, Plan::Script(slot)) } else { (command, Plan::Data(target)) }
     })
 }
 
@@ -403,7 +402,7 @@ pub(super) async fn run_steps(
         let spec = command.spec;
         let argv = command.argv();
         let at = out.len();
-        context.has_effects |= is_write(spec);
+        context.has_effects |= spec.is_write();
         match (plan, plan.target(&view), poll_gone.as_mut()) {
             (Plan::Script(slot), ..) => {
                 context.observer.show(handle, command.borrowed(), false);
@@ -414,11 +413,11 @@ pub(super) async fn run_steps(
                     Err(text) => out.extend(error_reply(&text)),
                 }
             }
-            _ if session.is_none() && is_publish(spec) => context.publish(command.clone(), false, out),
-            _ if is_publish(spec) && handle.takes_message(&command) => {
+            _ if session.is_none() && spec.is_publish() => context.publish(command.clone(), false, out),
+            _ if spec.is_publish() && handle.takes_message(&command) => {
                 context.publish_unrelayed(command.clone(), out)
             }
-            _ if is_query(spec) => out.extend(Box::pin(context.query(command.clone(), false)).await),
+            _ if spec.is_query() => out.extend(Box::pin(context.query(command.clone(), false)).await),
             _ if let Keyspace::Copied(copies) = &mut context.keyspace => {
                 copies.workspace.execute(&command, context.caller.version, out)
             }

@@ -9,7 +9,7 @@ use carousel_shard::command::OwnedCommand;
 use carousel_shard::{LockRequest, Refusal};
 
 use crate::execute::script::may_write_by_flags;
-use crate::plan::{is_script, is_write, uses_all_slots};
+use crate::plan::uses_all_slots;
 use crate::worker::{ShardGuard, ShardHandle};
 
 /// Log space that every write reserves for results that are longer than its arguments. Longer results reserve their own.
@@ -205,13 +205,13 @@ impl Footprint {
     ) -> Self {
         let mut this = Self::default();
         for (spec, argv) in commands {
-            if is_script(spec) {
+            if spec.is_script() {
                 this.has_scripts = true;
                 this.script_bytes += argv.parts().0.len();
             }
             this.lists |= matches!(spec.id, CommandId::DbSize | CommandId::Keys | CommandId::RandomKey);
             this.writes |= may_write_by_flags(handle, spec, argv);
-            if is_write(spec) {
+            if spec.is_write() {
                 this.need.add(handle, spec, argv);
                 this.fills |= filled_keys(spec, argv).next().is_some();
             }

@@ -38,7 +38,7 @@ use super::observe::note_flush;
 use super::transaction::footprint::Footprint;
 use super::{copy, each_shard, malformed, view};
 use crate::plan::OneShard;
-use crate::plan::{Target, is_copy, is_write, route_owned};
+use crate::plan::{Target, is_copy, route_owned};
 use crate::worker::log_writer::MISCONF_FULL;
 use crate::worker::{Frozen, KeptShard, LogSpace, ScriptLock, ShardHandle};
 
@@ -174,7 +174,7 @@ impl Transaction {
         target: Target,
         out: &mut Vec<u8>,
     ) -> Result<(), Refusal> {
-        if self.pending_bytes > carousel_commands::limits::WORKING_BYTES_MIN && is_write(spec) {
+        if self.pending_bytes > carousel_commands::limits::WORKING_BYTES_MIN && spec.is_write() {
             self.check_pending_bytes()?;
         }
         match target {

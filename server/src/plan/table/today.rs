@@ -13,7 +13,6 @@ use super::situation::{ClientKind, Situation};
 use crate::connection::replica_port::READ_ONLY;
 use crate::connection::transaction::multi::is_never_queued;
 use crate::execute::search::in_transaction::NOT_UNSHARDED;
-use crate::execute::search::is_query;
 use crate::plan::*;
 
 struct Today<'a> {
@@ -73,13 +72,13 @@ impl Today<'_> {
     }
 
     fn is_write_at_replica(&self) -> bool {
-        let is_writing_script = is_script(self.spec) && may_write(self.spec) && !self.it.lacks_script;
+        let is_writing_script = self.spec.is_script() && self.spec.may_write() && !self.it.lacks_script;
         !self.it.is_lone && (is_writing_script || self.spec.flags_for(self.argv).contains(Flags::WRITE))
     }
 
     fn is_allowed_in_multi(&self) -> bool {
         let Self { spec, argv, .. } = *self;
-        let may_query = self.view.relays && is_query(spec) && self.it.database.lasting_home().is_some();
+        let may_query = self.view.relays && spec.is_query() && self.it.database.lasting_home().is_some();
         let begins_later = matches!(spec.id, CommandId::BgSave | CommandId::BgRewriteAof);
         let is_about_waits = spec.place == Place::Connection && spec.is_coordination();
         may_query || !(spec.place_for(argv) == Place::Control && !begins_later || is_about_waits)
@@ -135,7 +134,7 @@ impl Today<'_> {
                 self.forwards && !it.is_queuing,
                 &view,
             ));
-        } else if !it.is_lone && may_write(spec) {
+        } else if !it.is_lone && spec.may_write() {
             noted = ", for WAIT";
         }
         if it.is_queuing && !is_never_queued(spec) {
@@ -181,7 +180,7 @@ impl Today<'_> {
                 self.apart(plan)
             }
             Plan::Relayed(Relayed::Atomic) => {
-                let unknown = if is_script(spec) && it.lacks_script { monitored } else { "" };
+                let unknown = if spec.is_script() && it.lacks_script { monitored } else { "" };
                 let subscriptions = if it.is_subscriber { ", after subscriptions" } else { "" };
                 format!("RelayAtomic{unknown}{subscriptions}")
             }

@@ -14,7 +14,6 @@ use futures::StreamExt as _;
 use futures::channel::{mpsc, oneshot};
 
 use super::transport::{PUBLISHER_PAUSE, Publisher};
-use crate::plan::is_publish;
 use crate::relay::Router;
 use crate::worker::{Publication, Queue, Since};
 
@@ -64,12 +63,12 @@ impl Router {
         let request = requests.get(0);
         let (origin, number) = options.client.publication?;
         let mut commands = options.queued;
-        if is_publish(request.spec) && reply.starts_with(b":") {
+        if request.spec.is_publish() && reply.starts_with(b":") {
             commands.push(request.into());
         } else if elements(reply).is_none() {
             return None;
         }
-        commands.retain(|command| is_publish(command.spec));
+        commands.retain(|command| command.spec.is_publish());
         let (done, delivered) = oneshot::channel();
         let id = PublicationId { origin, slot: request.slot, number };
         self.send_to_all(Publisher::Transaction(Sending { id: Some(id), first_sent }), &commands, done);

@@ -32,7 +32,6 @@ use crate::execute::observe::Observer;
 use crate::execute::transaction::copies::{Fetch, Tentative, compute, count_copies};
 use crate::execute::transaction::exec::aborted_because;
 use crate::execute::{error_reply, reply_of};
-use crate::plan::is_script;
 use crate::relay::Router;
 use crate::relay::driver::Relay;
 use crate::relay::message::{Call, Response, Stepped};
@@ -298,7 +297,7 @@ impl Router {
         watched: &[Check],
         used: &[SlotId],
     ) -> Option<SlotId> {
-        let script = commands.iter().find(|command| is_script(command.spec))?;
+        let script = commands.iter().find(|command| command.spec.is_script())?;
         let is_changing = matches!(script.database.layout(), Some((_, 1.., _)));
         let is_precaution = is_changing || !self.undoes_scripts_in(script.database);
         let own = script.only_slot().filter(|_| is_precaution)?;

@@ -4,7 +4,6 @@ use carousel_node::metrics::{Cost, UsedPrefixes};
 use carousel_shard::command::OwnedCommand;
 use carousel_shard::distributed::Outcome;
 
-use crate::plan::is_script;
 use crate::worker::ShardHandle;
 
 /// What a transaction has done on copies of its keys.
@@ -32,7 +31,7 @@ pub(super) fn count_costs(
     let has_met_limit = matches!(outcome, Some(Outcome::Refused(text)) if text.starts_with("LIMIT "));
     let cost = Cost {
         requests: 1,
-        scripts: commands.iter().any(|command| is_script(command.spec)).into(),
+        scripts: commands.iter().any(|command| command.spec.is_script()).into(),
         copied_bytes: on_copies.copied_bytes,
         limit_errors: has_met_limit.into(),
     };

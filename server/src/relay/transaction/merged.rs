@@ -8,7 +8,6 @@ use futures::channel::oneshot;
 
 use super::across::{Ended, SHUTTING_DOWN};
 use crate::execute::observe::Observer;
-use crate::plan::may_write;
 use crate::relay::Router;
 use crate::worker::Since;
 
@@ -32,7 +31,7 @@ impl Router {
     ) -> Ended {
         let handle = &self.handle;
         let caller = client.0;
-        let traits = (commands.iter().any(|command| may_write(command.spec))
+        let traits = (commands.iter().any(|command| command.spec.may_write())
             && self.are_served(&commands)
             && !client.1.is_tracking()
             // A merged transaction has the author of its first member.

@@ -163,7 +163,7 @@ impl Connection {
 
     /// Whether a read that the copy has refused goes to the primary. Only the replica port shows errors of a copy.
     pub(super) fn relays_after(&self, refusal: &Refusal) -> bool {
-        self.session.reads_copies() && (refusal.is_transient() || !self.session.is_on_replica_port())
+        self.session.kind().reads_copies() && (refusal.is_transient() || !self.session.kind().is_replica())
     }
 
     /// Relays a read that this node's copy has refused on another thread.

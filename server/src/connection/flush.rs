@@ -35,8 +35,10 @@ impl Connection {
     pub(crate) fn make_way_for_flush(&self, spec: &CommandSpec) {
         if is_flush(spec) && self.handle.is_in_cluster() {
             let now = self.handle.now();
-            for shard in
-                self.handle.shards().filter(|shard| self.session.only_shard.is_none_or(|only| only == *shard))
+            for shard in self
+                .handle
+                .shards()
+                .filter(|shard| self.session.kind().only_shard().is_none_or(|only| only == *shard))
             {
                 self.handle.visit(shard, move |core| core.control().make_way_for_flush(now));
             }
@@ -73,8 +75,8 @@ impl Connection {
 
     /// Whether it is a flush of all nodes, after which indexes must be dropped.
     pub(crate) fn flushes_indexes(&self, spec: &CommandSpec) -> bool {
-        let is_whole =
-            self.session.relays() || !self.handle.has_other_members() && self.session.only_shard.is_none();
+        let is_whole = self.session.kind().relays()
+            || !self.handle.has_other_members() && self.session.kind().only_shard().is_none();
         is_flush(spec) && is_whole && self.router.has_indexes()
     }
 

@@ -75,7 +75,7 @@ impl Connection {
             self.routed_by = Some(present);
             self.follow_map();
         }
-        let relays = self.session.relays();
+        let relays = self.session.kind().relays();
         if relays != self.view.relays && !self.multi.watches().is_empty() {
             // A relayed `EXEC` cannot check a local watch, nor a local one a relayed watch.
             self.multi.dirty_flag().set();

@@ -20,7 +20,7 @@ impl Connection {
         self.database = modes.route(self.session.database);
         self.session
             .follow_cluster(node.is_standalone_in(&map), map.state.read_quorum_of(map.state.copies_wanted()));
-        self.lacks_map = self.session.relays()
+        self.lacks_map = self.session.kind().relays()
             && !(map.joined() && map.registered)
             && (map.has_left() || node.cluster_stats.started_as_member() != Some(false));
         self.mode_change = holds_requests(modes).then(|| map.state.clone());

@@ -53,7 +53,7 @@ impl Connection {
             && !has_transaction
             && self.waits.as_ref().is_none_or(|waits| waits.is_empty())
             && !session.closing
-            && session.only_shard.is_none()
+            && session.kind().only_shard().is_none()
             && self.input.len() <= limits::BATCH_REPLY_BYTES_MAX
     }
 

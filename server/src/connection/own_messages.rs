@@ -33,7 +33,7 @@ impl Connection {
     #[inline]
     pub(crate) fn behind_own_messages(&self, spec: &CommandSpec) -> Option<Begun> {
         let must_wait =
-            spec.group_id() == Group::PubSub && !self.session.relays() && !self.outbox.has_no_hold();
+            spec.group_id() == Group::PubSub && !self.session.kind().relays() && !self.outbox.has_no_hold();
         must_wait.then_some(Begun::Behind(Outbox::has_no_hold))
     }
 }

@@ -302,7 +302,7 @@ impl Connection {
             Plan::Relayed(Relayed::AllKeys) => {
                 let slots = self.listed_slots(command.spec.id);
                 // After `CLIENT FORWARD ON`, the command has no layout yet.
-                let routed = (!self.session.relays())
+                let routed = (!self.session.kind().relays())
                     .then(|| OwnedCommand::of(command.spec, self.database, command.argv()));
                 let command = routed.as_ref().unwrap_or(command);
                 return self

@@ -27,7 +27,7 @@ pub(crate) fn is_write_at_replica(handle: &ShardHandle, spec: &'static CommandSp
 impl Connection {
     /// `redis-cli --cluster del-node` takes this port for another node, and tells it to forget its own. The other nodes do the removal.
     pub(super) fn is_told_to_forget_itself(&self, spec: &CommandSpec, argv: Argv<'_>) -> bool {
-        self.session.is_on_replica_port()
+        self.session.kind().is_replica()
             && spec.id == CommandId::Cluster
             && argv.get(1).eq_ignore_ascii_case(b"FORGET")
             && argv.get(2) == self.handle.node.map().me.to_string().as_bytes()
@@ -51,7 +51,7 @@ impl Connection {
             }
             // A cluster client asks every node itself, and a pause of one replica is not meant for the cluster.
             Plan::Relayed(Relayed::Nodes) => {
-                self.session.follows_redirections() || spec.id == CommandId::Client
+                self.session.kind().follows_redirections() || spec.id == CommandId::Client
             }
             _ => false,
         };
@@ -71,7 +71,8 @@ impl Connection {
     }
 
     fn redirection_of_write(&self, slot: Option<SlotId>) -> Option<Refusal> {
-        let slot = slot.filter(|_| self.session.follows_redirections() && self.database.is_sharded())?;
+        let slot =
+            slot.filter(|_| self.session.kind().follows_redirections() && self.database.is_sharded())?;
         let map = self.handle.node.map();
         let preferred = self.handle.node.settings().cluster_preferred_endpoint_type;
         Some(Refusal::Redirect(Redirection::new(slot, map.run_of(slot)?.primary(), &map.state, preferred)))
@@ -79,10 +80,10 @@ impl Connection {
 
     /// The slots of a relayed command on all keys. A cluster client asks one replica per primary, and expects that primary's keys.
     pub(crate) fn listed_slots(&self, command: CommandId) -> SlotMask {
-        if !self.session.follows_redirections() || !self.handle.has_other_members() {
+        if !self.session.kind().follows_redirections() || !self.handle.has_other_members() {
             return SlotMask::all();
         }
-        if !self.session.relays() && self.database.is_sharded() {
+        if !self.session.kind().relays() && self.database.is_sharded() {
             return self.scanned_slots();
         }
         let map = self.handle.node.map();

@@ -130,7 +130,7 @@ impl Connection {
             }
         };
         let is_met = async {
-            if !self.session.relays() || !handle.is_in_cluster() {
+            if !self.session.kind().relays() || !handle.is_in_cluster() {
                 join(sync_here, count_replicas(handle, slots, wanted, is_aof, &count)).await;
                 return;
             }

@@ -128,13 +128,13 @@ impl Connection {
         {
             return Err(self.rejection(spec, &text));
         }
-        if self.session.is_on_replica_port() {
+        if self.session.kind().is_replica() {
             plan = self.plan_at_replica(plan, spec, slot, argv)?;
         } else if self.view.relays {
             // `WAIT` learns of this client's writes when they are relayed or executed directly.
         } else if !self.database.is_sharded() && uses_database(spec, slot) {
             let caller = Caller { database: self.database, ..self.caller() };
-            let forwards = self.session.forwards && !self.multi.is_open();
+            let forwards = self.session.kind().reaches_unsharded() && !self.multi.is_open();
             let plan = route_forwarded(spec, argv, slot, caller, forwards, &self.view);
             return self.run_plan(now, plan, spec, argv);
         } else if self.handle.is_in_cluster() && spec.may_write() {
@@ -146,7 +146,7 @@ impl Connection {
         // Most requests of a client that does not relay need none of the checks of `run_plan`.
         if let Plan::Data(Target::One(one)) = plan
             && one.scope == Scope::Slot
-            && self.session.only_shard.is_none_or(|only| only == one.shard)
+            && self.session.kind().only_shard().is_none_or(|only| only == one.shard)
         {
             return self.run_on(now, one, spec, argv);
         }
@@ -154,7 +154,7 @@ impl Connection {
     }
 
     fn run_plan(&mut self, now: Now, plan: Plan, spec: &'static CommandSpec, argv: Argv<'_>) -> Flow {
-        if self.session.only_shard.is_some() {
+        if self.session.kind().only_shard().is_some() {
             self.redirect_to_shard(plan)?;
         }
         if self.view.shard_count > 1 && self.moves_before(spec, argv) {
@@ -321,7 +321,7 @@ impl Connection {
             Refusal::Locked
                 if scope == Scope::Shard
                     && spec.place == Place::AllShards
-                    && self.session.only_shard.is_none() =>
+                    && self.session.kind().only_shard().is_none() =>
             {
                 return later(Task::Locked);
             }
@@ -368,7 +368,7 @@ impl Connection {
 
     /// Spares a read of all shards the locks of all slots.
     fn read_all_at_once(&mut self, now: Now, spec: &'static CommandSpec, argv: Argv<'_>) -> Option<Begun> {
-        let is_spread = self.view.shard_count > 1 && self.session.only_shard.is_none();
+        let is_spread = self.view.shard_count > 1 && self.session.kind().only_shard().is_none();
         let is_simple = matches!(spec.id, CommandId::DbSize | CommandId::Keys | CommandId::RandomKey);
         if !(is_simple && is_spread && self.view.may_cross_slots) {
             return None;
@@ -396,7 +396,7 @@ impl Connection {
                 return later(Task::Locked);
             }
         }
-        if self.view.shard_count > 1 && self.session.only_shard.is_none() {
+        if self.view.shard_count > 1 && self.session.kind().only_shard().is_none() {
             return self.run_as_transaction(now, Target::All, spec, argv);
         }
         let one = OneShard { shard: self.handle.id, scope: Scope::Shard, slot: self.view.own_slot };
@@ -459,7 +459,7 @@ impl Connection {
     #[inline]
     pub(crate) fn caller(&self) -> Caller {
         let caller = caller(&self.handle, &self.session);
-        if self.session.relays() { Caller { database: self.database, ..caller } } else { caller }
+        if self.session.kind().relays() { Caller { database: self.database, ..caller } } else { caller }
     }
 
     /// A copy of a request that outlives the batch.

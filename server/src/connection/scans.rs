@@ -9,7 +9,7 @@ use super::serve::Connection;
 impl Connection {
     /// Notes a `SCAN` that was planned for this node's slots. Returns whether it must be relayed instead.
     pub(super) fn scans_other_nodes(&self, argv: Argv<'_>) -> bool {
-        if self.session.relays() || !self.database.is_sharded() || !self.handle.has_other_members() {
+        if self.session.kind().relays() || !self.database.is_sharded() || !self.handle.has_other_members() {
             return false;
         }
         // With several shards, a relayed scan takes the slots in another order. So it stays relayed to its end.
@@ -24,7 +24,9 @@ impl Connection {
         let map = node.map();
         let given_up = node.scans.given_up_slots();
         let all = map.state.slots_led_by(map.me).chain(given_up.iter());
-        all.filter(|slot| self.session.only_shard.is_none_or(|only| self.handle.owner(*slot) == only))
-            .collect()
+        all.filter(|slot| {
+            self.session.kind().only_shard().is_none_or(|only| self.handle.owner(*slot) == only)
+        })
+        .collect()
     }
 }

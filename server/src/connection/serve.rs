@@ -430,7 +430,7 @@ impl Connection {
                 window.translate(&self.handle.node.renames, parser, input);
             }
             // A single request on an unsharded database needs no prefetching: its one slot is in the cache anyway.
-            if !self.session.relays() || window.len() > 1 && self.is_home_direct() {
+            if !self.session.kind().relays() || window.len() > 1 && self.is_home_direct() {
                 window.prefetch(input, &self.handle, self.database);
             }
             for n in 0..window.len() {

@@ -57,7 +57,7 @@ impl Connection {
             // The tools end each move at all listed primaries, so a move between two whole nodes could not finish either.
             "SETSLOT" if !state.shard_ports.is_empty() => !argv.get(3).eq_ignore_ascii_case(b"STABLE"),
             "ADDSLOTS" | "ADDSLOTSRANGE" | "DELSLOTS" | "DELSLOTSRANGE" | "FLUSHSLOTS" | "MIGRATESLOTS"
-            | "REPLICATE" | "RESET" | "SETSLOT" => self.session.only_shard.is_some(),
+            | "REPLICATE" | "RESET" | "SETSLOT" => self.session.kind().only_shard().is_some(),
             _ => false,
         };
         (is_refused || argv.iter().any(|word| is_shard_id(word, state))).then_some(NO_SLOT_CHANGES)

@@ -24,7 +24,7 @@ impl Connection {
 
     /// Holds the replies of the current batch until the other nodes know this node's subscriptions.
     pub(crate) fn hold_until_shared(&self) {
-        if self.session.relays() && self.handle.has_other_members() {
+        if self.session.kind().relays() && self.handle.has_other_members() {
             let handle = self.handle.clone();
             let shared = handle.node.pubsub.until_shared(&handle.node.map().unreachable);
             self.outbox.hold_next(Box::pin(async move {
@@ -36,7 +36,7 @@ impl Connection {
     /// What the subscriber's own script or transaction must wait for.
     #[inline]
     pub(crate) fn behind_subscriptions(&self) -> Option<Begun> {
-        let subscriber = self.session.subscriber.as_ref().filter(|_| self.session.relays())?;
+        let subscriber = self.session.subscriber.as_ref().filter(|_| self.session.kind().relays())?;
         let is_shared = !subscriber.has_changed.load(Ordering::Relaxed) && self.outbox.has_no_hold();
         (!is_shared).then_some(Begun::Behind(Outbox::has_no_hold))
     }

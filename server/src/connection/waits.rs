@@ -64,7 +64,7 @@ impl Connection {
         if let Some(text) = self.denial_of(&command) {
             return refused(text);
         }
-        if self.session.is_on_replica_port() {
+        if self.session.kind().is_replica() {
             self.plan_at_replica(Plan::Session, command.spec, None, command.argv())?;
         }
         if self.lacks_map {

@@ -40,7 +40,10 @@ impl Connection {
     pub(crate) fn way_to(&self, slot: SlotId, spec: &CommandSpec, argv: Argv<'_>) -> Way {
         if let Some(own) = self.own_slot(slot) {
             Way::Primary(own)
-        } else if self.session.reads_copies() && !self.is_primary_of(slot) && self.may_read_copy(spec, argv) {
+        } else if self.session.kind().reads_copies()
+            && !self.is_primary_of(slot)
+            && self.may_read_copy(spec, argv)
+        {
             Way::Copy
         } else if self.handle.settings().has_local_reads && self.may_read_under_lease(slot, spec, argv) {
             Way::Lease

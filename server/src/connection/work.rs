@@ -111,7 +111,7 @@ impl Connection {
         }
         let writes = command.spec.may_write()
             || matches!(&task, Task::Exec(exec) if exec.commands().any(|one| one.spec.may_write()));
-        if self.session.relays() && (writes || matches!(task, Task::RelayedExec(..))) {
+        if self.session.kind().relays() && (writes || matches!(task, Task::RelayedExec(..))) {
             // Only a blocking command is sure to stay with its keys.
             match task {
                 Task::Block { .. } => {
@@ -222,7 +222,7 @@ impl Connection {
             }
             Task::Debug => {
                 let relay = async |commands: Vec<_>| self.router.execute_all(commands.into_iter()).await;
-                let relay = self.session.relays().then_some(relay);
+                let relay = self.session.kind().relays().then_some(relay);
                 timed(Executed::ready(debug::execute(handle, caller, command, relay).await?))
             }
             Task::Migrate => {

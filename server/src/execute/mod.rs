@@ -123,7 +123,8 @@ pub(crate) fn view(handle: &ShardHandle) -> View {
 /// The caller of a session's next command.
 #[inline]
 pub(crate) fn caller(handle: &ShardHandle, session: &Session) -> Caller {
-    let Session { database, version, counts_as_use, id: client, only_shard, is_tls, .. } = *session;
+    let Session { database, version, counts_as_use, id: client, is_tls, .. } = *session;
+    let only_shard = session.kind().only_shard();
     // The password may have been removed since the client connected.
     let is_in = session.authenticated || session.login.is_open && !handle.settings().has_password;
     let user = is_in.then_some(session.login.user);

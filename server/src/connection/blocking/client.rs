@@ -129,7 +129,7 @@ impl Connection {
         let mut places = Places::new(&router);
         loop {
             let command = rerouted.as_ref().unwrap_or(command);
-            let relays = self.session.relays();
+            let relays = self.session.kind().relays();
             if relays && command.spec.id == CommandId::XRead && self.router.is_open(command.database) {
                 self.until(input, Outbox::flush_and_is_executed).await;
                 fixed = Box::pin(self.router.with_fixed_ids(command)).await.map_err(Failure::error)?;
@@ -166,7 +166,7 @@ impl Connection {
                 attempts = Attempts::new();
                 places.give_up();
             }
-            if self.session.relays() {
+            if self.session.kind().relays() {
                 let mut next = fixed.take().unwrap_or_else(|| command.clone());
                 self.database = self.router.route(next.database);
                 next.database = self.database;
@@ -183,7 +183,7 @@ impl Connection {
             }
         }
         self.follow_map();
-        self.session.relays() && refusal.is_transient()
+        self.session.kind().relays() && refusal.is_transient()
     }
 }
 
@@ -222,7 +222,7 @@ impl Blocking<'_, '_> {
 
     fn keys(&self) -> Keys {
         let (Connection { router, session, .. }, command) = (self.connection, self.command);
-        if !session.relays() {
+        if !session.kind().relays() {
             return Keys::Own;
         }
         if command.spec.is_coordination() {

@@ -30,7 +30,7 @@ impl Connection {
         slot: Option<SlotId>,
         argv: Argv<'_>,
     ) -> Flow {
-        if !self.session.relays() && spec.id != CommandId::Unwatch {
+        if !self.session.kind().relays() && spec.id != CommandId::Unwatch {
             slot.and_then(|slot| self.redirection_of(slot)).map_or(Ok(()), Err)?;
             // As in Redis, check memory for any command, because the queue takes memory too. Without keys, check this shard.
             let slots = key_slots(spec, argv).chain(slot.is_none().then(|| self.handle.first_slot()));
@@ -38,7 +38,7 @@ impl Connection {
                 .make_room(now, slots)
                 .map_err(|refusal| Refusal::Answer(refusal.into_text().into()))?;
         }
-        if !(self.session.relays()
+        if !(self.session.kind().relays()
             && may_query_in_transaction(&self.handle, spec, self.multi.database(&self.session)))
         {
             self.multi.admit(spec, argv).map_err(|text| Refusal::Answer(text.into()))?;
@@ -81,7 +81,7 @@ impl Connection {
     }
 
     fn watch(&mut self, now: Now, spec: &'static CommandSpec, argv: Argv<'_>) -> Flow {
-        let slots = if self.session.relays() { Vec::new() } else { slots_of(spec, argv) };
+        let slots = if self.session.kind().relays() { Vec::new() } else { slots_of(spec, argv) };
         if !self.handle.may_cross_slots() && slots.iter().any(|slot| *slot != slots[0]) {
             return self.fail(CROSS_SLOT);
         }
@@ -97,13 +97,13 @@ impl Connection {
             Err(text) => return self.fail(text),
         };
         self.session.client.set_watch(&dirty, self.multi.watched_bytes());
-        if self.handle.is_node_loading() && !self.session.relays() {
+        if self.handle.is_node_loading() && !self.session.kind().relays() {
             // The loaded shards will replace these, and the node may turn out not to serve the keys. So EXEC must fail.
             dirty.set();
             return self.reply(|out| out.ok());
         }
         for (n, key) in new.iter().enumerate() {
-            if !self.session.relays()
+            if !self.session.kind().relays()
                 && let Some(mut shard) = self.handle.try_enter(self.handle.owner(key.0))
             {
                 self.watch_key(&mut shard, now, key);
@@ -119,7 +119,7 @@ impl Connection {
         let flow = match self.multi.take() {
             Queued::Nothing => return self.fail("ERR EXEC without MULTI"),
             Queued::Broken => self.fail(ABORTED),
-            Queued::Commands(commands) if self.session.relays() => {
+            Queued::Commands(commands) if self.session.kind().relays() => {
                 self.relay_exec(now, (spec, argv), commands)
             }
             Queued::Commands(commands) => {
@@ -165,7 +165,7 @@ impl Connection {
 
     /// Watches keys whose shards are busy or on other nodes.
     pub(crate) async fn watch_later(&mut self, new: Vec<KeyPlace>) -> Vec<u8> {
-        if !self.session.relays() {
+        if !self.session.kind().relays() {
             for key in &new {
                 let mut shard = self.handle.enter_when_free(self.handle.owner(key.0)).await;
                 self.watch_key(&mut shard, self.handle.now(), key);

@@ -252,7 +252,7 @@ impl Connection {
         let handle = &self.handle;
         let mut database = self.database;
         // A writable replica port relays a queued write whose slot has moved since. Refusing it would split the transaction.
-        let is_read_only = self.session.is_on_replica_port() && handle.node.settings().replica_read_only;
+        let is_read_only = self.session.kind().is_replica() && handle.node.settings().replica_read_only;
         let mut own_login = None;
         let part_of = |mut command: OwnedCommand| {
             command.database = database;

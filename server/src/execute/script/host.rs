@@ -117,12 +117,10 @@ impl Host<'_> {
                 context.begin_undo(slot);
             }
         }
-        session.client.mode.set_routing(if context.restart == Restart::ByRelay {
-            Routing::Relay
-        } else {
-            Routing::Redirect
-        });
-        session.only_shard = caller.only_shard;
+        match context.restart {
+            Restart::ByRelay => session.follow_caller(Routing::Relay, None),
+            Restart::Never | Restart::OnSlot => session.follow_caller(Routing::Redirect, caller.only_shard),
+        }
         session.is_tls = caller.is_tls;
         let is_replicated = handle.has_other_members();
         let limits = handle.node.limits_of(caller.user);
@@ -231,7 +229,8 @@ impl Host<'_> {
     }
 
     fn may_query(&self, spec: &CommandSpec) -> bool {
-        self.session.relays() && may_query_in_transaction(&self.handle, spec, self.context.caller.database)
+        self.session.kind().relays()
+            && may_query_in_transaction(&self.handle, spec, self.context.caller.database)
     }
 
     fn query(&mut self, command: OwnedCommand, out: &mut Vec<u8>) -> Result<(), Cow<'static, str>> {
@@ -249,7 +248,7 @@ impl Host<'_> {
         command: OwnedCommand,
         out: &mut Vec<u8>,
     ) -> Result<(), Cow<'static, str>> {
-        if command.spec.is_publish() && self.session.relays() {
+        if command.spec.is_publish() && self.session.kind().relays() {
             self.context.publish(command, true, out);
             return Ok(());
         }
@@ -276,7 +275,7 @@ impl Host<'_> {
     fn outside_slot(&mut self, error: &'static str) -> &'static str {
         if self.may_restart(Restart::ByRelay) {
             self.context.restarts_on = self.slot;
-        } else if self.session.relays() && !self.is_replicated {
+        } else if self.session.kind().relays() && !self.is_replicated {
             return OTHER_DATABASE;
         }
         error
@@ -328,7 +327,7 @@ impl Host<'_> {
             _ if self.may_restart(Restart::ByRelay) && reads_unnamed_keys(spec, argv) => Err(OTHER_SLOT),
             (Target::One(OneShard { scope: Scope::Shard, .. }) | Target::All, _) => {
                 // A client that relays would take this node's keys for all keys.
-                let sees_all = !self.session.relays()
+                let sees_all = !self.session.kind().relays()
                     && self.view.shard_count == 1
                     && self.context.transaction().may_use_whole_shard();
                 if sees_all || !self.is_replicated { Ok(()) } else { Err(WHOLE_KEYSPACE) }

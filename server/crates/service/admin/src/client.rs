@@ -55,13 +55,13 @@ pub(super) fn client(
             reply.bulk(&serde_json::to_vec(&database).expect("numbers and texts always encode"));
         }
         "FORWARD" => match_word(argv.get(2), reply, &["ON", "OFF", "CLUSTER", "ALL"], |reply, word| {
-            session.forwards = word != "OFF";
+            session.set_forwards(word != "OFF");
             match word {
                 "OFF" => session.choose_routing(Routing::ByCluster),
                 "CLUSTER" => session.choose_routing(Routing::Redirect),
                 "ALL" => session.choose_routing(Routing::Relay),
                 // `ON` ends `ALL`, and leaves `CLUSTER`.
-                _ if session.relays() => session.choose_routing(Routing::ByCluster),
+                _ if session.kind().relays() => session.choose_routing(Routing::ByCluster),
                 _ => {}
             }
             reply.ok();

@@ -59,7 +59,7 @@ pub fn run_connection_command(
         CommandId::Time => server::time(reply, now),
         CommandId::LastSave => reply.integer(node.persistence.last_unix_s() as i64),
         CommandId::ReadOnly | CommandId::ReadWrite => {
-            session.client.mode.set_readonly(spec.id == CommandId::ReadOnly);
+            session.set_readonly(spec.id == CommandId::ReadOnly);
             reply.ok();
         }
         // A slot that is being handed over to this node parks its requests, whether they came by ASK or not.

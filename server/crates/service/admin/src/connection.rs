@@ -4,6 +4,7 @@ use carousel_acl::DEFAULT_USER;
 use carousel_commands::Now;
 use carousel_commands::data::exec::database_of;
 use carousel_commands::subcommand::syntax_error;
+use carousel_node::clients::ClientKind;
 use carousel_node::clients::Routing;
 use carousel_node::clients::session::{Replies, Session};
 use carousel_node::{NodeView, REDIS_VERSION, Role};
@@ -28,7 +29,7 @@ pub(super) fn ping(argv: Argv<'_>, session: &Session, reply: &mut ReplyWriter<'_
 
 pub(super) fn select(argv: Argv<'_>, session: &mut Session, node: &NodeView, reply: &mut ReplyWriter<'_>) {
     let is_refused = |database: Database| {
-        !session.relays() && !session.forwards && !node.map().state.databases.route(database).is_sharded()
+        !session.kind().reaches_unsharded() && !node.map().state.databases.route(database).is_sharded()
     };
     match database_of(argv.get(1), node.settings().databases) {
         Ok(database) if is_refused(database) => {
@@ -45,11 +46,11 @@ pub(super) fn select(argv: Argv<'_>, session: &mut Session, node: &NodeView, rep
 /// As if the client had just connected.
 pub(super) fn reset(session: &mut Session, node: &NodeView, reply: &mut ReplyWriter<'_>) {
     session.subscriber = None;
-    session.forwards = false;
+    session.set_forwards(false);
     session.set_tracking(None);
     session.set_version(Version::Resp2);
     session.set_database(Database::MAIN);
-    session.client.mode.set_readonly(false);
+    session.set_readonly(false);
     session.write_quorum = None;
     session.read_quorum = None;
     session.choose_routing(Routing::ByCluster);
@@ -166,7 +167,7 @@ pub(super) fn hello(
 fn describe(session: &Session, node: &NodeView, reply: &mut ReplyWriter<'_>) {
     let mode = if node.is_cluster_for(session) { "cluster" } else { "standalone" };
     // The proxy port has never reported less, and redis-py's client-side cache there depends on that.
-    let version = if session.relays() && !session.is_on_replica_port() {
+    let version = if matches!(session.kind(), ClientKind::OneServer { .. }) {
         REDIS_VERSION
     } else {
         node.settings().redis_version

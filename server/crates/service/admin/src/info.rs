@@ -84,7 +84,7 @@ impl Facts<'_> {
 
 /// Whether this `INFO` lists the databases of the whole cluster, because its client sees the cluster as one server.
 pub fn counts_cluster_keys(argv: Argv<'_>, session: &Session) -> bool {
-    !session.follows_redirections() && KEYSPACE.is_asked(argv)
+    !session.kind().follows_redirections() && KEYSPACE.is_asked(argv)
 }
 
 /// `INFO [section...]`: the sections asked for, in the order of [`SECTIONS`]; unknown ones are left out.
@@ -96,7 +96,7 @@ pub(super) fn info(
     now: Now,
 ) {
     let (usage, peak_bytes) = node.usage();
-    let only_shard = session.only_shard;
+    let only_shard = session.kind().only_shard();
     let mut totals = node.totals();
     if let Some(shard) = only_shard {
         totals.databases = Totals::of(&node.shards[shard.index()..=shard.index()]).databases;

@@ -85,7 +85,7 @@ fn ssubscribe(argv: Argv<'_>, session: &mut Session, node: &NodeView, reply: &mu
     let map = node.map();
     let slot = key_slot(argv.get(1));
     let is_strict = node.settings().cross_slot == CrossSlot::Strict || map.state.members.len() > 1;
-    if is_strict && !session.relays() && argv.iter().skip(2).any(|channel| key_slot(channel) != slot) {
+    if is_strict && !session.kind().relays() && argv.iter().skip(2).any(|channel| key_slot(channel) != slot) {
         return reply.error("CROSSSLOT Keys in request don't hash to the same slot");
     }
     if !map.serves_channels(slot, &session.client) {
@@ -136,13 +136,13 @@ fn pubsub(
     let Some(sub) = subcommand(spec, argv, reply) else { return };
     let kind = if sub.name.starts_with("SHARD") { Kind::ShardChannel } else { Kind::Channel };
     // A script cannot ask the other nodes, as a client's own `PUBSUB` does. Its session has no id.
-    let map = (session.id == 0 && session.relays()).then(|| node.map());
+    let map = (session.id == 0 && session.kind().relays()).then(|| node.map());
     let names_of = |kind, pattern| {
         let mut names = map
             .as_ref()
             .map(|map| node.pubsub.remote_names(kind, pattern, &map.unreachable))
             .unwrap_or_default();
-        names.extend(node.pubsub.names(kind, pattern, session.only_shard));
+        names.extend(node.pubsub.names(kind, pattern, session.kind().only_shard()));
         names
     };
     match sub.name {
@@ -160,11 +160,12 @@ fn pubsub(
                     .as_ref()
                     .map_or(0, |map| node.pubsub.remote_subscriber_count(kind, channel, &map.unreachable));
                 reply.integer(
-                    (node.pubsub.subscriber_count(kind, channel, session.only_shard) + remote) as i64,
+                    (node.pubsub.subscriber_count(kind, channel, session.kind().only_shard()) + remote)
+                        as i64,
                 );
             }
         }
-        "NUMPAT" if session.only_shard.is_some() || map.is_some() => {
+        "NUMPAT" if session.kind().only_shard().is_some() || map.is_some() => {
             reply.integer(names_of(Kind::Pattern, None).len() as i64);
         }
         "NUMPAT" => reply.integer(node.pubsub.name_count(Kind::Pattern) as i64),

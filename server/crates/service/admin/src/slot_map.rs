@@ -129,7 +129,7 @@ impl SlotMapReplies<'_> {
     }
 
     fn is_replica(&self) -> bool {
-        self.session.is_on_replica_port() && self.has_map()
+        self.session.kind().is_replica() && self.has_map()
     }
 
     /// The replica ports that the client can use. One that has failed is left out, because some clients ignore the flags.
@@ -159,7 +159,11 @@ impl SlotMapReplies<'_> {
         }
 
         let is_listed = |shard: &ShardId| self.own_shard_ports().is_some_and(|ports| shard.0 < ports.count);
-        self.session.only_shard.filter(is_listed).map_or(self.map.me, |shard| id_of_shard(self.map.me, shard))
+        self.session
+            .kind()
+            .only_shard()
+            .filter(is_listed)
+            .map_or(self.map.me, |shard| id_of_shard(self.map.me, shard))
     }
 
     /// How many endpoints are listed, and how many of them have slots.

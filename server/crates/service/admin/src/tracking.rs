@@ -56,7 +56,9 @@ fn options<'a>(argv: Argv<'a>, session: &Session, node: &NodeView) -> Result<Opt
             (b"REDIRECT", Some(id)) => {
                 let id = parse_i64(id).ok_or("ERR value is not an integer or out of range")?;
                 let target = u64::try_from(id).ok().and_then(|id| {
-                    node.clients.get(id).or_else(|| node.tracking.stand_in(id).filter(|_| session.relays()))
+                    node.clients
+                        .get(id)
+                        .or_else(|| node.tracking.stand_in(id).filter(|_| session.kind().relays()))
                 });
                 options.redirect =
                     Some(target.ok_or("ERR The client ID you want redirect to does not exist")?);

@@ -18,12 +18,12 @@ impl NodeView {
         let is_tls = session.is_tls;
         let state = &map.state;
         if self.unfit().is_some() {
-            return if session.is_on_replica_port() { Role::Replica(None) } else { Role::Unavailable };
+            return if session.kind().is_replica() { Role::Replica(None) } else { Role::Unavailable };
         }
-        if !session.is_on_replica_port() || state.members.len() < 2 {
+        if !session.kind().is_replica() || state.members.len() < 2 {
             return Role::Master;
         }
-        let master = if session.follows_redirections() {
+        let master = if session.kind().follows_redirections() {
             map.primary_of_replica(map.me).map(|node| {
                 (
                     node,
@@ -51,6 +51,6 @@ impl NodeView {
     pub fn is_cluster_for(&self, session: &Session) -> bool {
         let needs_standalone = || session.client.names().lib_name.starts_with("SE.Redis");
         self.is_cluster()
-            && (session.follows_redirections() || session.is_on_replica_port() && !needs_standalone())
+            && (session.kind().follows_redirections() || session.kind().is_replica() && !needs_standalone())
     }
 }

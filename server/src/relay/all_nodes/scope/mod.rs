@@ -56,7 +56,7 @@ impl Scoped {
     #[inline]
     pub(crate) fn of(spec: &CommandSpec, argv: Argv<'_>, session: &Session, node: &NodeView) -> Option<Self> {
         let scoped = Self::named(spec, argv)?;
-        let sees_one_server = session.relays() && !session.is_on_replica_port();
+        let sees_one_server = session.kind().relays() && !session.kind().is_replica();
         let is_about_settings = matches!(scoped, Self::Configure | Self::Rewrite);
         (sees_one_server && (is_about_settings || node.has_cluster_scope())).then_some(scoped)
     }

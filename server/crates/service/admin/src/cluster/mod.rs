@@ -51,7 +51,7 @@ pub(super) fn cluster(
         "REPLICAS" | "SLAVES" => slot_map.replicas(&String::from_utf8_lossy(argv.get(2)), reply),
         "INFO" => {
             let mut coverage = map.coverage(&settings, is_refusing, node.has_lease());
-            if session.only_shard.is_some() {
+            if session.kind().only_shard().is_some() {
                 (coverage.members, coverage.primaries) = slot_map.count_endpoints();
             }
             reply.verbatim("txt", info(&map, coverage).as_bytes());
@@ -417,7 +417,9 @@ mod tests {
             (2, Some(ShardId(1)), shard_id("00"), listed.replace("8001@17002 ", "8001@17002 myself,")),
         ] {
             let mut tester = tester(me, state.clone(), &[]);
-            tester.session.only_shard = shard;
+            if let Some(shard) = shard {
+                tester.session.set_shard_port(shard);
+            }
             assert_eq!(tester.run("CLUSTER NODES").split("\r\n").nth(1).unwrap(), nodes);
             check(&mut tester, &[("CLUSTER MYID", &format!("$40|{my_id}|"))]);
             let slots = tester.run("CLUSTER SLOTS").replace("\r\n", "|");

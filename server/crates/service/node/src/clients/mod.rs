@@ -1,6 +1,7 @@
 //! The clients of a node: the registry, sessions, push queues, tracking, pub/sub, monitors and pauses.
 
 mod in_flight;
+mod kind;
 mod mode;
 mod monitors;
 mod pause;
@@ -16,6 +17,7 @@ mod tracking;
 pub mod watch_memory;
 
 pub use in_flight::InFlight;
+pub use kind::ClientKind;
 pub use mode::{Mode, Routing};
 pub use monitors::{MonitorFeed, MonitorHandle, Monitors};
 pub use pause::{HeldWrites, Pause, PauseKind};

@@ -12,7 +12,14 @@ pub enum Routing {
     Relay,
 }
 
-/// The mode of one connection. Its own task sets it, and any thread may read it.
+impl Routing {
+    /// Whether requests are relayed in a cluster of this mode.
+    pub(super) fn relays(self, is_standalone: bool) -> bool {
+        self == Self::Relay || self == Self::ByCluster && is_standalone
+    }
+}
+
+/// The mode of one connection, as its session publishes it for other threads.
 #[derive(Default)]
 pub struct Mode {
     routing: AtomicU8,
@@ -20,18 +27,17 @@ pub struct Mode {
 }
 
 impl Mode {
-    pub fn set_routing(&self, routing: Routing) {
+    pub(super) fn set_routing(&self, routing: Routing) {
         self.routing.store(routing as u8, Relaxed);
     }
 
-    /// Whether the connection's requests are relayed in a cluster of this kind.
-    #[inline]
-    pub fn relays(&self, is_standalone: bool) -> bool {
-        let routing = self.routing.load(Relaxed);
-        if is_standalone { routing != Routing::Redirect as u8 } else { routing == Routing::Relay as u8 }
+    /// Whether the connection's requests are relayed in a cluster of this mode.
+    pub(super) fn relays(&self, is_standalone: bool) -> bool {
+        let all = [Routing::ByCluster, Routing::Redirect, Routing::Relay];
+        all[usize::from(self.routing.load(Relaxed))].relays(is_standalone)
     }
 
-    pub fn set_readonly(&self, is_readonly: bool) {
+    pub(super) fn set_readonly(&self, is_readonly: bool) {
         self.is_readonly.store(is_readonly, Relaxed);
     }
 

@@ -10,10 +10,11 @@ use carousel_settings::{Settings, SettingsChange};
 use carousel_shard::Consistency;
 use carousel_shard::command::User;
 
+use super::kind::{ClientKind, Inputs, Port};
 use super::mode::Routing;
 use super::monitors::MonitorHandle;
 use super::pubsub::SubscriberHandle;
-use super::registry::{ClientAddr, ClientHandle};
+use super::registry::ClientHandle;
 use super::tracking::TrackingHandle;
 
 /// What a connection remembers between requests.
@@ -28,8 +29,6 @@ pub struct Session {
     pub database: Database,
     /// What it asks is a use of the keys it asks for: it has not said `CLIENT NO-TOUCH ON`.
     pub counts_as_use: bool,
-    /// `CLIENT FORWARD`: on the client port, commands on keys of unsharded databases are forwarded instead of refused.
-    pub forwards: bool,
     /// It may execute commands without the flag `no_auth`.
     pub authenticated: bool,
     /// Its user's permissions.
@@ -56,24 +55,10 @@ pub struct Session {
     pub read_quorum: Option<u8>,
     /// Its connection uses TLS.
     pub is_tls: bool,
-    /// It came by this shard's own port. Commands on the whole keyspace then cover only that shard.
-    pub only_shard: Option<ShardId>,
-    port: Port,
-    /// The kind of the cluster in the map by which its requests are planned.
-    is_cluster_standalone: bool,
-    /// The R of that map, but at least the 2 that makes a read strong.
+    kind: ClientKind,
+    inputs: Inputs,
+    /// The R of the map by which its requests are planned, but at least the 2 that makes a read strong.
     strong_read_quorum: u8,
-    /// The node has no proxy port.
-    has_only_cluster_clients: bool,
-}
-
-/// The port by which a connection came.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Port {
-    /// Also the Unix socket and the ports of shards.
-    Client,
-    Proxy,
-    Replica,
 }
 
 /// What each command needs to know of the connection's user.
@@ -104,29 +89,20 @@ pub enum Replies {
 impl Session {
     /// The session of a client that just connected.
     pub fn new(client: ClientHandle, settings: &Settings) -> Self {
-        let port = match client.laddr {
-            ClientAddr::Tcp(local) if local.port() == settings.replica_port && local.port() != 0 => {
-                Port::Replica
-            }
-            ClientAddr::Tcp(local) if settings.is_proxy_port(local.port()) => Port::Proxy,
-            _ => Port::Client,
-        };
-        client.mode.set_routing(if port == Port::Client { Routing::ByCluster } else { Routing::Relay });
+        let inputs = Inputs::new(&client.laddr, settings);
+        client.mode.set_routing(inputs.routing());
         Self {
             id: client.id,
-            port,
-            is_cluster_standalone: false,
+            kind: inputs.kind(),
+            inputs,
             strong_read_quorum: 2,
-            has_only_cluster_clients: !settings.has_proxy_port(),
             write_quorum: None,
             read_quorum: None,
             is_tls: false,
-            only_shard: None,
             client,
             version: Version::Resp2,
             database: Database::MAIN,
             counts_as_use: true,
-            forwards: false,
             authenticated: !settings.has_password(),
             login: Login { version: 0, user: User::Unlimited, limits: None, is_open: true },
             closing: false,
@@ -140,40 +116,57 @@ impl Session {
         }
     }
 
+    /// What this node is for the client.
+    #[inline]
+    pub fn kind(&self) -> ClientKind {
+        self.kind
+    }
+
+    fn change_kind(&mut self, change: impl FnOnce(&mut Inputs)) {
+        change(&mut self.inputs);
+        self.kind = self.inputs.kind();
+        self.client.mode.set_routing(self.inputs.routing());
+        self.client.mode.set_readonly(self.inputs.is_readonly);
+    }
+
     /// Takes the cluster's mode and its R from a new map.
     pub fn follow_cluster(&mut self, is_standalone: bool, read_quorum: usize) {
-        self.is_cluster_standalone = is_standalone;
+        self.change_kind(|inputs| inputs.is_cluster_standalone = is_standalone);
         self.strong_read_quorum = read_quorum.max(2) as u8;
     }
 
     /// Makes it a client of this shard's own port.
     pub fn set_shard_port(&mut self, shard: ShardId) {
-        self.only_shard = Some(shard);
+        self.change_kind(|inputs| inputs.port = Port::Shard(shard));
         self.client.set_on_shard_port();
-        self.client.mode.set_routing(Routing::Redirect);
     }
 
-    /// Takes the client's choice. Only the client port has one.
+    /// Takes the client's choice. It counts only on the client port.
     pub fn choose_routing(&mut self, routing: Routing) {
-        if self.port == Port::Client && self.only_shard.is_none() {
-            self.client.mode.set_routing(routing);
-        }
+        self.change_kind(|inputs| inputs.chosen = routing);
     }
 
-    /// Whether its requests are relayed to other nodes.
-    #[inline]
-    pub fn relays(&self) -> bool {
-        self.client.mode.relays(self.is_cluster_standalone)
+    /// `CLIENT FORWARD`.
+    pub fn set_forwards(&mut self, forwards: bool) {
+        self.change_kind(|inputs| inputs.forwards = forwards);
     }
 
-    #[inline]
-    pub fn is_on_replica_port(&self) -> bool {
-        self.port == Port::Replica
+    /// `READONLY` and `READWRITE`.
+    pub fn set_readonly(&mut self, is_readonly: bool) {
+        self.change_kind(|inputs| inputs.is_readonly = is_readonly);
+    }
+
+    /// Makes the session of a script see the cluster as the script's caller does.
+    pub fn follow_caller(&mut self, routing: Routing, only_shard: Option<ShardId>) {
+        self.change_kind(|inputs| {
+            inputs.port = only_shard.map_or(Port::Client, Port::Shard);
+            inputs.chosen = routing;
+        });
     }
 
     /// Whether it sees a standalone cluster as one server, on any port.
     pub fn sees_standalone(&self) -> bool {
-        self.relays() && self.is_cluster_standalone
+        self.kind.relays() && self.inputs.is_cluster_standalone
     }
 
     /// Gives it a user of `table`, which has this version.
@@ -187,12 +180,12 @@ impl Session {
     /// The quorums of its requests.
     #[inline]
     pub fn consistency(&self) -> Consistency {
-        let is_readonly = self.client.mode.is_readonly();
-        let default_read_quorum = match self.port {
-            _ if !is_readonly => None,
-            Port::Replica => Some(1),
+        let is_readonly = self.inputs.is_readonly;
+        let default_read_quorum = match self.kind {
+            ClientKind::Replica { .. } if is_readonly => Some(1),
             // Some clients send `READONLY` on every connection, and expect one server.
-            Port::Client | Port::Proxy => self.relays().then_some(self.strong_read_quorum),
+            ClientKind::OneServer { reads_copies: true } => Some(self.strong_read_quorum),
+            _ => None,
         };
         Consistency {
             arrived_ns: 0,
@@ -200,22 +193,8 @@ impl Session {
             read_quorum: self.read_quorum.or(default_read_quorum),
             accepts_any_age: self.read_quorum == Some(1),
             // A replica sends no invalidations, so a client that caches keys reads at the primary.
-            reads_at_replicas: (is_readonly || self.is_on_replica_port()) && self.tracking.is_none(),
+            reads_at_replicas: (is_readonly || self.kind.is_replica()) && self.tracking.is_none(),
         }
-    }
-
-    /// Whether its reads try this node's copies before they are relayed.
-    #[inline]
-    pub fn reads_copies(&self) -> bool {
-        self.is_on_replica_port() || self.client.mode.is_readonly() && self.relays()
-    }
-
-    /// Whether it is a cluster client. On the replica port those send `READONLY`, and the clients of a Sentinel do not.
-    pub fn follows_redirections(&self) -> bool {
-        !self.relays()
-            || self.is_on_replica_port()
-                && (self.client.mode.is_readonly()
-                    || self.has_only_cluster_clients && !self.is_cluster_standalone)
     }
 
     /// Whether the connection is in RESP2's subscriber mode, which allows few commands.

@@ -9,11 +9,11 @@ use std::task::Poll;
 use std::time::Duration;
 
 use carousel_node::clients::Client;
-use carousel_protocol::command_table::{CommandId, CommandSpec};
+use carousel_protocol::command_table::{CommandSpec, Flags};
 use carousel_runtime::{WakeFilter, Writer as _, current};
 use carousel_tls::ShardWriter;
 
-use super::outbox::Outbox;
+use super::pipeline::Outbox;
 
 const POLL: Duration = Duration::from_millis(10);
 /// How long a wait goes on that may be about to end by itself.
@@ -34,8 +34,8 @@ pub(super) fn unless_dismissed<T>(
 
 /// Completes when a dismissed client should stop waiting in this command. A blocked pop has taken nothing, so it stops at once.
 /// A relayed `CO.LOCK` counts as blocked while it runs, and so does `WAIT`.
-pub(crate) async fn end_of_wait(spec: &CommandSpec) {
-    if spec.is_coordination() || matches!(spec.id, CommandId::Wait | CommandId::WaitAof) {
+pub(super) async fn end_of_wait(spec: &CommandSpec) {
+    if spec.is_coordination() || spec.flags.contains(Flags::AWAITS_REPLICAS) {
         Box::pin(current::sleep(WAIT_GRACE)).await;
     }
 }

@@ -13,11 +13,9 @@ use carousel_shard::command::{Caller, OwnedCommand};
 use carousel_shard::{Refusal, Shard};
 use futures::future::{join_all, select};
 
+use super::Failure;
 use super::transaction::Transaction;
 use super::transaction::footprint::Footprint;
-use super::{Failure, node_scan};
-use crate::plan::OneShard;
-use crate::plan::Target;
 use crate::worker::{LogSpace, ShardHandle, Waits, waits_on};
 
 /// On a shard with more keys of the database, `KEYS` takes longer than locking all slots does.
@@ -59,16 +57,12 @@ pub(crate) fn try_at_once(
     is_valid.then(|| (merge(command.spec, version, parts), waits))
 }
 
-/// Executes a command whose plan is `EachShard`.
+/// Executes a read on each shard, and merges the replies.
 pub(crate) async fn execute(
     handle: &Rc<ShardHandle>,
     caller: Caller,
     command: &OwnedCommand,
-    target: Target,
 ) -> Result<Vec<u8>, Failure> {
-    if let Target::One(OneShard { shard, .. }) = target {
-        return node_scan::execute(handle, caller, command, shard).await;
-    }
     let parts = join_all(handle.shards().map(|shard| read(handle, shard, caller, command))).await;
     Ok(merge(command.spec, caller.version, parts.into_iter().collect::<Result<_, _>>()?))
 }

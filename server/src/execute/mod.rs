@@ -34,6 +34,7 @@ pub(crate) mod session;
 pub(crate) mod transaction;
 
 use carousel_node::clients::session::Session;
+use carousel_protocol::ShardId;
 use carousel_protocol::resp::{ReplyWriter, Version};
 use carousel_shard::Refusal;
 use carousel_shard::command::Caller;
@@ -109,14 +110,14 @@ pub(crate) fn error_reply(text: &str) -> Vec<u8> {
     reply_of(Version::Resp2, |out| out.error(text))
 }
 
-/// The planner's current view of the node from this shard.
+/// The node's present shards, seen from this one. `only_shard` is the shard whose own port the client is on.
 #[inline]
-pub(crate) fn view(handle: &ShardHandle) -> View {
+pub(crate) fn view(handle: &ShardHandle, only_shard: Option<ShardId>) -> View {
     View {
         own_slot: handle.first_slot(),
         shard_count: handle.shard_count,
         may_cross_slots: handle.may_cross_slots(),
-        relays: false,
+        only_shard,
     }
 }
 

@@ -42,7 +42,7 @@ pub(crate) fn try_at_once(
 }
 
 /// Executes a call from `shard` on.
-pub(super) async fn execute(
+pub(crate) async fn execute(
     handle: &Rc<ShardHandle>,
     caller: Caller,
     command: &OwnedCommand,

@@ -60,11 +60,11 @@ pub(crate) fn execute_in_session(
 
 /// The login that a queued `AUTH` or `HELLO` will give its client, if it will succeed. This changes and logs nothing.
 pub(crate) fn login_after(command: &OwnedCommand, handle: &ShardHandle) -> Option<Login> {
-    let args: Vec<_> = command.argv().iter().collect();
-    let (user, password) = match (command.spec.id, &args[1..]) {
-        (CommandId::Auth, [password]) => (carousel_acl::DEFAULT_USER.as_bytes(), *password),
-        (CommandId::Auth, [user, password]) => (*user, *password),
-        (CommandId::Hello, _) => credentials_of_hello(command.argv())?,
+    let argv = command.argv();
+    let (user, password) = match (command.spec.id, argv.len()) {
+        (CommandId::Auth, 2) => (carousel_acl::DEFAULT_USER.as_bytes(), argv.get(1)),
+        (CommandId::Auth, 3) => (argv.get(1), argv.get(2)),
+        (CommandId::Hello, _) => credentials_of_hello(argv)?,
         _ => return None,
     };
     handle.node.authenticate(&handle.node.acl.table.load(), user, password)?;

@@ -3,20 +3,20 @@
 use carousel_cluster::config::{DatabaseModes, ModeChange};
 use carousel_commands::data::exec::named_destination;
 use carousel_protocol::Database;
-use carousel_protocol::command_table::{CommandId, CommandSpec, Group};
+use carousel_protocol::command_table::{CommandId, CommandSpec, Flags, Group};
 use carousel_protocol::resp::Argv;
 
-use super::{first_slot, uses_database};
+use super::Incoming;
 
 /// Whether a command of a client in this database must wait.
 pub(crate) fn waits_for_mode(
     modes: &DatabaseModes,
     database: Database,
-    spec: &CommandSpec,
+    spec: &'static CommandSpec,
     argv: Argv<'_>,
 ) -> bool {
     let is_paused = |database: Database| modes.is_paused(database.get());
-    if matches!(spec.id, CommandId::FlushAll | CommandId::SwapDb) {
+    if spec.flags.contains(Flags::ALL_DATABASES) {
         return holds_requests(modes);
     }
     // A script of any database may select a paused one.
@@ -26,9 +26,10 @@ pub(crate) fn waits_for_mode(
     if named_destination(spec, argv).is_some_and(|(other, _)| is_paused(other)) {
         return true;
     }
-    let uses_keys = uses_database(spec, first_slot(spec, argv))
+    let uses_keys = Incoming::new(spec, argv).uses_database()
+        || spec.flags.contains(Flags::WHOLE_DATABASE)
         || spec.group_id() == Group::Search
-        || matches!(spec.id, CommandId::DbSize | CommandId::Exec);
+        || spec.id == CommandId::Exec;
     uses_keys && is_paused(database)
 }
 

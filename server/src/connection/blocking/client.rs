@@ -1,7 +1,6 @@
 //! Takes the [steps](super::attempts) of a blocking command until its client has a reply.
 
 use std::future::poll_fn;
-use std::task::Poll;
 use std::time::Duration;
 
 use carousel_cluster::planted::{Bug, is_planted};
@@ -9,8 +8,7 @@ use carousel_commands::{
     DirtyFlag, Now, block_timeout_ms, is_move, is_stream_read, must_wait, repeat_interval_ms,
 };
 use carousel_protocol::SlotId;
-use carousel_protocol::command_table::{CommandId, CommandSpec};
-use carousel_protocol::resp::Argv;
+use carousel_protocol::command_table::CommandId;
 use carousel_relay::{Description, Fate, Options, Reach, RequestId, Routes, Traits};
 use carousel_shard::Refusal;
 use carousel_shard::command::{Caller, OwnedCommand};
@@ -18,24 +16,24 @@ use carousel_shard::feed::BECAME_STANDBY;
 use carousel_shard::receipts::{Stamp, Ticket};
 
 use super::attempts::{Attempts, Keys, Outcome, Step};
-use super::blocked::Unserved;
+use crate::connection::flow::{Flow, Task, later};
 use crate::connection::input::Input;
-use crate::connection::outbox::Outbox;
-use crate::connection::request::{Flow, later};
-use crate::connection::serve::Connection;
-use crate::connection::way::Way;
-use crate::connection::work::Task;
+use crate::connection::pipeline::{Outbox, Pipeline};
+use crate::connection::replicas::with_write_quorum;
+use crate::connection::requester::Requester;
+use crate::connection::waiting::{Unserved, WaitingClient, new_claim};
 use crate::execute::attempt::Terms;
-use crate::execute::blocking::{Began, Wait, begin, deadline_ns, sleep_until, timeout_reply, try_begin};
+use crate::execute::blocking::{
+    self, Began, Wait, begin, deadline_ns, sleep_until, timeout_reply, try_begin,
+};
 use crate::execute::{Executed, Failure, error_reply};
-use crate::plan::OneShard;
-use crate::plan::Target;
+use crate::plan::{Incoming, OneShard, Primary, Target};
 use crate::relay::blocking::offers::Places;
 use crate::relay::{Relay, RelayedReply, describe};
 use crate::worker::either;
 
 /// The reply to a blocking command.
-pub(crate) enum Answer {
+pub(super) enum Answer {
     Ready(Executed),
     /// The command has been served. The relay delivers its reply after the commit.
     Relayed(RequestId),
@@ -49,8 +47,7 @@ pub(super) enum Stepped {
 
 /// A blocking command in progress.
 pub(super) struct Blocking<'a, 'r> {
-    pub(super) connection: &'a Connection,
-    pub(super) input: &'a mut Input,
+    pub(super) client: WaitingClient<'a>,
     pub(super) command: &'a OwnedCommand,
     /// See [`crate::relay::Router::with_fixed_ids`].
     fixed: Option<&'a OwnedCommand>,
@@ -68,128 +65,143 @@ enum Ended {
     Rerouted,
 }
 
-impl Connection {
-    /// Carries out [`Plan::Blocking`](crate::plan::Plan::Blocking). A command on one free shard is executed at once.
-    pub(crate) fn run_blocking(
-        &mut self,
-        now: Now,
-        spec: &'static CommandSpec,
-        target: Target,
-        argv: Argv<'_>,
-    ) -> Flow {
-        let until_ns = match block_timeout_ms(spec, argv) {
-            Ok(timeout_ms) => deadline_ns(now, timeout_ms),
-            Err(error) => return self.fail(&error.to_string()),
+/// Starts a blocking command on the keys of this node. One on a single free shard is executed at once.
+pub(in crate::connection) fn start_here(
+    requester: &Requester,
+    pipeline: &mut Pipeline,
+    now: Now,
+    request: &Incoming<'_>,
+    target: Target,
+) -> Flow {
+    let until_ns = match block_timeout_ms(request.spec, request.argv) {
+        Ok(timeout_ms) => deadline_ns(now, timeout_ms),
+        Err(error) => return pipeline.fail(&error.to_string()),
+    };
+    let one = match target {
+        Target::One(one) if !has_gone(requester, pipeline) => one,
+        _ => return later(Task::Block { until_ns, wait: None }),
+    };
+    let command = requester.owned(request.spec, request.argv);
+    match try_begin(
+        &requester.handle,
+        requester.caller(),
+        &new_claim(requester),
+        &command,
+        one,
+        Terms::default(),
+    ) {
+        Ok(Began::Served(executed)) => pipeline.reply_with(executed, requester.session.write_quorum),
+        Ok(Began::Blocked(wait)) => later(Task::Block { until_ns, wait: Some(wait) }),
+        Err(Refusal::NotAlone | Refusal::Locked) => later(Task::Block { until_ns, wait: None }),
+        Err(refusal) => Err(refusal),
+    }
+}
+
+/// Starts a blocking command on the keys of any node. [`execute`] takes all its steps.
+pub(in crate::connection) fn start_in_cluster(
+    pipeline: &mut Pipeline,
+    now: Now,
+    request: &Incoming<'_>,
+) -> Flow {
+    pipeline.interrupt_copy_reads();
+    match block_timeout_ms(request.spec, request.argv) {
+        Ok(timeout_ms) => later(Task::Block { until_ns: deadline_ns(now, timeout_ms), wait: None }),
+        Err(error) => pipeline.fail(&error.to_string()),
+    }
+}
+
+/// Executes a blocking command until it is served, unblocked or out of time. It may already have its `wait`.
+///
+/// The wait may outlast a change of mode, of the database or of the cluster. So each attempt follows the client's present kind.
+pub(in crate::connection) async fn execute(
+    requester: &mut Requester,
+    pipeline: &mut Pipeline,
+    input: &mut Input,
+    command: &OwnedCommand,
+    until_ns: Option<u64>,
+    mut wait: Option<Wait>,
+) -> Result<Executed, Failure> {
+    let version = requester.session.version;
+    // The command in the present mode of its database, once that has changed.
+    let mut rerouted = None;
+    let mut fixed = None::<OwnedCommand>;
+    let interval_ms = repeat_interval_ms(command.spec, command.argv());
+    let router = requester.router.clone();
+    let mut attempts = Attempts::new();
+    let mut places = Places::new(&router);
+    loop {
+        let command = rerouted.as_ref().unwrap_or(command);
+        let relays = requester.kind().relays();
+        let mut client = WaitingClient { requester, pipeline, input };
+        if relays && command.spec.id == CommandId::XRead && router.is_open(command.database) {
+            client.until(Outbox::flush_and_is_executed).await;
+            fixed = Box::pin(router.with_fixed_ids(command)).await.map_err(Failure::error)?;
+        }
+        // Some commands can succeed without a change of their keys, and so are repeated at an interval.
+        let again_ns = interval_ms
+            .and_then(|_| deadline_ns(requester.handle.now(), interval_ms))
+            .filter(|ns| until_ns.is_none_or(|until_ns| *ns < until_ns));
+        let mut blocking = Blocking {
+            client,
+            command,
+            fixed: fixed.as_ref(),
+            until_ns: again_ns.or(until_ns),
+            attempts: &mut attempts,
+            places: &mut places,
         };
-        let one = match target {
-            Target::One(one) if !self.has_gone() => one,
-            _ => return later(Task::Block { until_ns, wait: None }),
-        };
-        let command = self.owned(spec, argv);
-        match try_begin(&self.handle, self.caller(), &self.new_claim(), &command, one, Terms::default()) {
-            Ok(Began::Served(executed)) => self.reply_with(executed, true),
-            Ok(Began::Blocked(wait)) => later(Task::Block { until_ns, wait: Some(wait) }),
-            Err(Refusal::NotAlone | Refusal::Locked) => later(Task::Block { until_ns, wait: None }),
-            Err(refusal) => Err(refusal),
+        let ended = blocking.take_steps(wait.take()).await;
+        let keeps_places = matches!(ended, Ok(Ended::Rerouted));
+        match ended {
+            Ok(Ended::Answered(Answer::Ready(Executed { reply, .. })))
+                if again_ns.is_some() && must_wait(command.spec, &reply, version) => {}
+            Ok(Ended::Answered(Answer::Ready(executed))) => return Ok(executed),
+            Ok(Ended::Answered(Answer::Relayed(id))) => {
+                pipeline.await_relayed(id);
+                return Ok(Executed::default());
+            }
+            Ok(Ended::ModeChanged | Ended::Rerouted) => {}
+            Err(Unserved::TimedOut) if again_ns.is_some() => {}
+            Err(Unserved::TimedOut | Unserved::Unblocked) => {
+                return Ok(Executed::ready(timeout_reply(command, version)));
+            }
+            Err(Unserved::Failed(Failure::Refused(refusal)))
+                if !relays && has_begun_to_relay(requester, command, &refusal).await => {}
+            Err(Unserved::Failed(failure)) => return Err(failure),
+        }
+        if !keeps_places {
+            attempts = Attempts::new();
+            places.give_up();
+        }
+        if requester.kind().relays() {
+            requester.follow_routes();
+            let mut next = fixed.take().unwrap_or_else(|| command.clone());
+            next.database = requester.database();
+            rerouted = Some(next);
         }
     }
+}
 
-    /// Carries out [`Plan::BlockingInCluster`](crate::plan::Plan::BlockingInCluster). [`Self::execute_blocking`] takes all its steps.
-    pub(crate) fn run_blocking_in_cluster(
-        &mut self,
-        now: Now,
-        spec: &'static CommandSpec,
-        argv: Argv<'_>,
-    ) -> Flow {
-        self.copy_reads.interrupt();
-        if let Some(behind) = self.behind_execution(self.is_monitored()) {
-            return Ok(behind);
-        }
-        match block_timeout_ms(spec, argv) {
-            Ok(timeout_ms) => later(Task::Block { until_ns: deadline_ns(now, timeout_ms), wait: None }),
-            Err(error) => self.fail(&error.to_string()),
+/// Whether a wait on this node has been refused because the cluster has become standalone, and can go on through the relay.
+async fn has_begun_to_relay(requester: &mut Requester, command: &OwnedCommand, refusal: &Refusal) -> bool {
+    if matches!(refusal, Refusal::ModeChange(_)) {
+        for slot in command.slots() {
+            requester.handle.until_map_of(requester.handle.owner(slot)).await;
         }
     }
+    requester.follow_map();
+    requester.kind().relays() && refusal.is_transient()
+}
 
-    /// Executes a blocking command until it is served, unblocked or out of time. It may already have its `wait`.
-    pub(crate) async fn execute_blocking(
-        &mut self,
-        command: &OwnedCommand,
-        until_ns: Option<u64>,
-        mut wait: Option<Wait>,
-        input: &mut Input,
-    ) -> Result<Answer, Failure> {
-        let version = self.session.version;
-        // The command in the present mode of its database, once that has changed.
-        let mut rerouted = None;
-        let mut fixed = None::<OwnedCommand>;
-        let interval_ms = repeat_interval_ms(command.spec, command.argv());
-        let router = self.router.clone();
-        let mut attempts = Attempts::new();
-        let mut places = Places::new(&router);
-        loop {
-            let command = rerouted.as_ref().unwrap_or(command);
-            let relays = self.session.kind().relays();
-            if relays && command.spec.id == CommandId::XRead && self.router.is_open(command.database) {
-                self.until(input, Outbox::flush_and_is_executed).await;
-                fixed = Box::pin(self.router.with_fixed_ids(command)).await.map_err(Failure::error)?;
-            }
-            // Some commands can succeed without a change of their keys, and so are repeated at an interval.
-            let again_ns = interval_ms
-                .and_then(|_| deadline_ns(self.handle.now(), interval_ms))
-                .filter(|ns| until_ns.is_none_or(|until_ns| *ns < until_ns));
-            let mut blocking = Blocking {
-                connection: self,
-                input,
-                command,
-                fixed: fixed.as_ref(),
-                until_ns: again_ns.or(until_ns),
-                attempts: &mut attempts,
-                places: &mut places,
-            };
-            let ended = blocking.take_steps(wait.take()).await;
-            let keeps_places = matches!(ended, Ok(Ended::Rerouted));
-            match ended {
-                Ok(Ended::Answered(Answer::Ready(Executed { reply, .. })))
-                    if again_ns.is_some() && must_wait(command.spec, &reply, version) => {}
-                Ok(Ended::Answered(answer)) => return Ok(answer),
-                Ok(Ended::ModeChanged | Ended::Rerouted) => {}
-                Err(Unserved::TimedOut) if again_ns.is_some() => {}
-                Err(Unserved::TimedOut | Unserved::Unblocked) => {
-                    return Ok(Answer::Ready(Executed::ready(timeout_reply(command, version))));
-                }
-                Err(Unserved::Failed(Failure::Refused(refusal)))
-                    if !relays && self.has_begun_to_relay(command, &refusal).await => {}
-                Err(Unserved::Failed(failure)) => return Err(failure),
-            }
-            if !keeps_places {
-                attempts = Attempts::new();
-                places.give_up();
-            }
-            if self.session.kind().relays() {
-                let mut next = fixed.take().unwrap_or_else(|| command.clone());
-                self.database = self.router.route(next.database);
-                next.database = self.database;
-                rerouted = Some(next);
-            }
-        }
-    }
-
-    /// Whether a wait on this node has been refused because the cluster has become standalone, and can go on through the relay.
-    async fn has_begun_to_relay(&mut self, command: &OwnedCommand, refusal: &Refusal) -> bool {
-        if matches!(refusal, Refusal::ModeChange(_)) {
-            for slot in command.slots() {
-                self.handle.until_map_of(self.handle.owner(slot)).await;
-            }
-        }
-        self.follow_map();
-        self.session.kind().relays() && refusal.is_transient()
-    }
+/// Whether a client must not take an element with a request that has just arrived.
+fn has_gone(requester: &Requester, pipeline: &Pipeline) -> bool {
+    let has_gone_since =
+        |since_ns| blocking::has_gone(&requester.session.client, since_ns, requester.handle.now());
+    pipeline.read_since_ns().is_some_and(has_gone_since)
 }
 
 impl Blocking<'_, '_> {
     async fn take_steps(&mut self, mut wait: Option<Wait>) -> Result<Ended, Unserved> {
-        let Connection { handle, router, .. } = self.connection;
+        let Requester { handle, router, .. } = self.client.requester;
         loop {
             let stepped = match self.attempts.next(self.keys()) {
                 Step::Execute => self.execute(wait.take()).await?,
@@ -201,7 +213,7 @@ impl Blocking<'_, '_> {
                 Step::AwaitMode => {
                     self.places.give_up();
                     let opened = Box::pin(router.until_open(self.command.database));
-                    self.connection.block_until(self.command, opened, self.until_ns, self.input).await?;
+                    self.client.block_until(self.command, opened, self.until_ns).await?;
                     return Ok(Ended::ModeChanged);
                 }
                 Step::Reroute => return Ok(Ended::Rerouted),
@@ -221,8 +233,10 @@ impl Blocking<'_, '_> {
     }
 
     fn keys(&self) -> Keys {
-        let (Connection { router, session, .. }, command) = (self.connection, self.command);
-        if !session.kind().relays() {
+        let WaitingClient { requester, pipeline, .. } = self.client;
+        let router = &requester.router;
+        let command = self.command;
+        if !requester.kind().relays() {
             return Keys::Own;
         }
         if command.spec.is_coordination() {
@@ -237,9 +251,10 @@ impl Blocking<'_, '_> {
                 return Keys::Relaid;
             }
         }
-        let way_to = |slot| self.connection.way_to(slot, command.spec, command.argv());
         match command.only_slot() {
-            Some(slot) if matches!(way_to(slot), Way::Primary(_)) => Keys::Here(slot),
+            Some(slot) if matches!(pipeline.primary_of(requester, slot), Primary::Here(_)) => {
+                Keys::Here(slot)
+            }
             None if !is_move(command.spec) && !is_stream_read(command.spec) => Keys::Several,
             _ => Keys::Elsewhere,
         }
@@ -248,14 +263,14 @@ impl Blocking<'_, '_> {
     /// Whether the client must not take an element. Only its first attempt can count as executed on arrival.
     fn has_gone(&self) -> bool {
         match self.attempts.has_tried() {
-            true => !self.connection.session.client.is_there(),
-            false => self.connection.has_gone(),
+            true => !self.client.requester.session.client.is_there(),
+            false => has_gone(self.client.requester, self.client.pipeline),
         }
     }
 
     /// Decides whether a committed reply ends the command, or only says that its keys have nothing.
     pub(super) fn judge(&self, reply: Vec<u8>) -> Stepped {
-        match must_wait(self.command.spec, &reply, self.connection.session.version) {
+        match must_wait(self.command.spec, &reply, self.client.requester.session.version) {
             true => Stepped::Unanswered(Outcome::Nothing),
             false => Stepped::Answered(Answer::Ready(Executed::ready(reply))),
         }
@@ -263,14 +278,15 @@ impl Blocking<'_, '_> {
 
     /// [`Step::Execute`]. The command may already have its `wait`.
     async fn execute(&mut self, wait: Option<Wait>) -> Result<Stepped, Unserved> {
-        let connection = self.connection;
+        let WaitingClient { requester, pipeline, .. } = self.client;
         let command = self.command;
-        let handle = &self.connection.handle;
+        let handle = &requester.handle;
         let mut wait = match wait {
             Some(wait) => wait,
             None => {
-                let claim = connection.new_claim();
-                let began = begin(handle, connection.caller(), &claim, command, || connection.has_gone());
+                let claim = new_claim(requester);
+                let began =
+                    begin(handle, requester.caller(), &claim, command, || has_gone(requester, pipeline));
                 match Box::pin(began).await? {
                     Some(Began::Served(executed)) => return Ok(Stepped::Answered(Answer::Ready(executed))),
                     Some(Began::Blocked(wait)) => wait,
@@ -280,19 +296,19 @@ impl Blocking<'_, '_> {
         };
         let claim = wait.claim.clone();
         let served = wait.served(sleep_until(handle, self.until_ns));
-        let served = connection.block(command, claim, served, self.input).await?;
+        let served = self.client.block(command, claim, served).await?;
         Ok(Stepped::Answered(Answer::Ready(served.ok_or(Unserved::TimedOut)??)))
     }
 
     /// [`Step::ExecuteDirectly`].
     async fn execute_directly(&mut self, slot: SlotId) -> Result<Stepped, Unserved> {
-        let connection = self.connection;
+        let WaitingClient { requester, pipeline, .. } = self.client;
         let command = self.command;
         let has_tried = self.attempts.has_tried();
-        let Connection { handle, router, session, .. } = connection;
+        let Requester { handle, router, session, .. } = requester;
         // The relay keeps the order of a pipeline, names a write's author for tracking, and limits its reply.
-        let needs_no_relay = connection.outbox.is_relay_idle()
-            && connection.done >= connection.input.len()
+        let needs_no_relay = pipeline.outbox().is_relay_idle()
+            && self.client.input.unconsumed_bytes() == 0
             && session.tracking.is_none()
             && !handle.settings().has_hard_output_limit;
         if !(needs_no_relay || has_tried) || self.has_gone() {
@@ -301,19 +317,19 @@ impl Blocking<'_, '_> {
         self.places.give_up();
         let routes = router.routes();
         let began = handle.now();
-        let ticket = connection.with_relay(|relay| relay.sender.take_tickets(1, &routes));
+        let ticket = pipeline.with_relay(requester, |relay| relay.sender.take_tickets(1, &routes));
         let mut stamp = routes.receipts_by.is_some().then(|| Stamp::new(Some(ticket), DirtyFlag::default()));
         let terms =
             Terms { stamp: stamp.as_mut(), is_relayed: true, follows_offers: !has_tried, ..Terms::default() };
-        let caller = Caller { client: 0, database: command.database, ..connection.caller() };
+        let caller = Caller { client: 0, database: command.database, ..requester.caller() };
         let one = OneShard::slot(handle.owner(slot), slot);
-        let began_or_refused = try_begin(handle, caller, &connection.new_claim(), command, one, terms);
+        let began_or_refused = try_begin(handle, caller, &new_claim(requester), command, one, terms);
         let Executed { reply, mut waits } = match began_or_refused {
             Ok(Began::Served(executed)) => executed,
             Ok(Began::Blocked(mut wait)) => {
                 let target = carousel_relay::Target { node: None, shard: one.shard };
                 let end = either(sleep_until(handle, self.until_ns), router.until_rerouted(slot, target));
-                match connection.block(command, wait.claim.clone(), wait.served(end), self.input).await? {
+                match self.client.block(command, wait.claim.clone(), wait.served(end)).await? {
                     Some(Ok(executed)) => executed,
                     Some(Err(Refusal::Answer(text))) if text == BECAME_STANDBY => return self.fail(&text),
                     // A timeout tells the client that the keys had nothing, which must be committed.
@@ -347,15 +363,15 @@ impl Blocking<'_, '_> {
         routes: &Routes,
         served_ns: u64,
     ) -> Stepped {
-        let connection = self.connection;
+        let WaitingClient { requester, pipeline, .. } = self.client;
         let command = self.command;
         let traits = Traits { is_sent_once: true, ..Traits::of(command.spec) };
         let description = Description { reach: Reach::Slot(slot), traits };
         let options = Options { is_part: true, ..Options::default() };
-        let id = connection.relay(description, command.spec, command.argv(), Some(options));
-        let time = connection.handle.relay_time();
-        connection.with_relay(|relay| relay.sender.doubt(time, id, ticket, routes, served_ns));
-        match connection.relayed_reply(id, self.input).await {
+        let id = pipeline.relay(requester, description, command.spec, command.argv(), Some(options));
+        let time = requester.handle.relay_time();
+        pipeline.with_relay(requester, |relay| relay.sender.doubt(time, id, ticket, routes, served_ns));
+        match self.client.relayed_reply(id).await {
             RelayedReply { fate: Fate::NotExecuted, .. } => Stepped::Unanswered(Outcome::Woken(None)),
             RelayedReply { reply, .. } => self.judge(reply),
         }
@@ -363,17 +379,17 @@ impl Blocking<'_, '_> {
 
     /// [`Step::Relay`].
     async fn relay(&mut self, has_tried: bool) -> Result<Stepped, Unserved> {
-        let connection = self.connection;
+        let WaitingClient { requester, pipeline, .. } = self.client;
         let command = self.command;
         let slot = command.only_slot();
         let is_unsharded = command.home().is_some();
         let mut description = match slot {
             Some(slot) => Description::on_slot(slot, command.spec),
             None => {
-                describe(&connection.router, [command.borrowed()].into_iter(), &[]).map_err(Failure::error)?
+                describe(&requester.router, [command.borrowed()].into_iter(), &[]).map_err(Failure::error)?
             }
         };
-        let here = slot.filter(|slot| connection.is_primary_of(*slot));
+        let here = slot.filter(|slot| !matches!(pipeline.primary_of(requester, *slot), Primary::Elsewhere));
         // The wait outlasts any outage, and so does the first attempt in an unsharded database.
         let is_sent_once = has_tried || is_unsharded && here.is_none();
         description.traits.is_sent_once = is_sent_once;
@@ -387,11 +403,11 @@ impl Blocking<'_, '_> {
         {
             return Ok(Stepped::Answered(Answer::Relayed(id)));
         }
-        let RelayedReply { reply, fate } = connection.relayed_reply(id, self.input).await;
+        let RelayedReply { reply, fate } = self.client.relayed_reply(id).await;
         if fate == Fate::NotExecuted && (is_sent_once || is_unsharded) {
             return Ok(Stepped::Unanswered(Outcome::Refused));
         }
-        self.places.note_reply(command, &reply, connection.session.version);
+        self.places.note_reply(command, &reply, requester.session.version);
         Ok(self.judge(reply))
     }
 
@@ -408,28 +424,34 @@ impl Blocking<'_, '_> {
         let waiter = if let Reach::Slot(slot) = reach { self.places.waiter_in(slot) } else { None };
         let options = Options { is_part: true, waiter, queues, ..Options::default() };
         let description = Description { reach, traits: Traits { needs_client: true, ..traits } };
-        let id = self.connection.relay(description, command.spec, command.argv(), Some(options));
-        self.connection.with_relay(Relay::flush);
+        let id = self.client.pipeline.relay(
+            self.client.requester,
+            description,
+            command.spec,
+            command.argv(),
+            Some(options),
+        );
+        self.client.pipeline.with_relay(self.client.requester, Relay::flush);
         Ok(id)
     }
 
     /// Whether an attempt has been served on this node, and further requests have arrived before its commit. Without those it awaits
     /// the commit, so that it can still block if a failover undoes the attempt.
     async fn may_go_on(&mut self, id: RequestId, slot: SlotId) -> bool {
-        let connection = self.connection;
-        connection.until(self.input, Outbox::flush_and_is_executed).await;
+        let WaitingClient { requester, pipeline, .. } = self.client;
+        self.client.until(Outbox::flush_and_is_executed).await;
         let is_served = |reply: &[u8]| {
-            !reply.starts_with(b"-") && !must_wait(self.command.spec, reply, connection.session.version)
+            !reply.starts_with(b"-") && !must_wait(self.command.spec, reply, requester.session.version)
         };
-        if !connection.with_relay(|relay| relay.peek(connection.handle.owner(slot)).is_some_and(is_served)) {
+        if !pipeline
+            .with_relay(requester, |relay| relay.peek(requester.handle.owner(slot)).is_some_and(is_served))
+        {
             return false;
         }
-        let is_awaited = &connection.outbox.is_awaited;
+        let input = &mut self.client.input;
         poll_fn(|context| {
-            let has_more =
-                connection.done < connection.input.len() || self.input.poll_gone(context, 0).is_ready();
-            is_awaited.set(!has_more && !connection.has_relayed_reply(id));
-            if is_awaited.get() { Poll::Pending } else { Poll::Ready(has_more) }
+            let has_more = input.unconsumed_bytes() > 0 || input.poll_gone(context, 0).is_ready();
+            pipeline.outbox().poll_until(has_more || pipeline.has_relayed_reply(id)).map(|()| has_more)
         })
         .await
     }
@@ -437,7 +459,7 @@ impl Blocking<'_, '_> {
     /// [`Step::AwaitOffer`].
     async fn await_offer(&mut self, pause: Duration) -> Result<Stepped, Unserved> {
         let offer = self.places.next_offer(self.command, pause);
-        match self.connection.block_until(self.command, offer, self.until_ns, self.input).await? {
+        match self.client.block_until(self.command, offer, self.until_ns).await? {
             Ok(slot) => Ok(Stepped::Unanswered(Outcome::Woken(slot))),
             Err(Refusal::Answer(text)) if text == BECAME_STANDBY => self.fail(&text),
             Err(refusal) if refusal.is_transient() => Ok(Stepped::Unanswered(Outcome::Refused)),
@@ -448,14 +470,13 @@ impl Blocking<'_, '_> {
 
     /// [`Step::Call`].
     async fn call(&mut self) -> Result<Stepped, Unserved> {
-        let connection = self.connection;
+        let WaitingClient { requester, .. } = self.client;
         let command = self.command;
-        connection.until(self.input, Outbox::is_settled).await;
+        self.client.until(Outbox::is_settled).await;
         let timeout_ms = block_timeout_ms(command.spec, command.argv()).ok().flatten();
         let reply =
-            connection.router.coordination_reply(command.clone(), connection.session.version, timeout_ms);
-        let reply =
-            connection.block_until(command, connection.with_write_quorum(command, reply), None, self.input);
+            requester.router.coordination_reply(command.clone(), requester.session.version, timeout_ms);
+        let reply = self.client.block_until(command, with_write_quorum(requester, command, reply), None);
         Ok(Stepped::Answered(Answer::Ready(Executed::ready(reply.await?))))
     }
 

@@ -8,9 +8,9 @@
 //! | `attempts` | the state machine that decides a client's next step |
 //! | `client` | takes those steps |
 //! | `several` | finds the first filled key among several slots |
-//! | `blocked` | what else may end a client's wait |
 
 mod attempts;
-pub(crate) mod blocked;
-pub(crate) mod client;
+mod client;
 mod several;
+
+pub(super) use self::client::{execute, start_here, start_in_cluster};

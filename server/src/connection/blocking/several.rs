@@ -11,7 +11,7 @@ use carousel_shard::distributed::check_divisible;
 
 use super::attempts::Outcome;
 use super::client::{Blocking, Stepped};
-use crate::connection::outbox::Outbox;
+use crate::connection::pipeline::Outbox;
 use crate::execute::Failure;
 use crate::relay::RelayedReply;
 
@@ -21,7 +21,7 @@ impl Blocking<'_, '_> {
         let command = self.command;
         let argv = self.command.argv();
         check_divisible(command).map_err(Failure::error)?;
-        self.connection.until(self.input, Outbox::flush_and_is_executed).await;
+        self.client.until(Outbox::flush_and_is_executed).await;
         // The client is first in its other queues too, and their jobs should not wait for this pop.
         self.places.keep_only(offered);
         let is_offered = |key: &[u8]| Some(command.database.slot_of(key)) == offered;
@@ -30,7 +30,7 @@ impl Blocking<'_, '_> {
         let mut keys = &keys[..keys.iter().rposition(|key| is_offered(key)).unwrap_or(keys.len())];
         while let Some(index) = match self.first_filled(keys).await {
             Ok(index) => index,
-            Err(_) if !self.connection.router.is_open(command.database) => None,
+            Err(_) if !self.client.requester.router.is_open(command.database) => None,
             Err(error) => return Ok(self.judge(error)),
         } {
             match self.pop(&command.waiting_on(|key| key == keys[index]), false).await? {
@@ -51,7 +51,7 @@ impl Blocking<'_, '_> {
         while let earlier @ [_, ..] = &keys[..first.unwrap_or(keys.len())] {
             let probes =
                 earlier.iter().map(|key| OwnedCommand::command(self.command.database, &[b"EXISTS", key]));
-            let replies = self.connection.router.execute_all(probes).await;
+            let replies = self.client.requester.router.execute_all(probes).await;
             match replies.into_iter().enumerate().find(|(_, reply)| reply != b":0\r\n") {
                 Some((_, reply)) if reply.starts_with(b"-") => return Err(reply),
                 Some((index, _)) => first = Some(index),
@@ -63,17 +63,17 @@ impl Blocking<'_, '_> {
 
     /// Relays a pop on one slot. After an offer, an outage does not end the wait.
     async fn pop(&mut self, pop: &OwnedCommand, has_offer: bool) -> Result<Stepped, Failure> {
-        if !self.connection.router.is_open(pop.database) {
+        if !self.client.requester.router.is_open(pop.database) {
             return Ok(Stepped::Unanswered(Outcome::Nothing));
         }
         let traits = Traits { is_sent_once: has_offer, ..Traits::of(pop.spec) };
         let id = self.send(pop, Description { reach: Reach::Slot(pop.slots()[0]), traits }, false)?;
-        match self.connection.relayed_reply(id, self.input).await {
+        match self.client.relayed_reply(id).await {
             RelayedReply { fate: Fate::NotExecuted, .. } if has_offer => {
                 Ok(Stepped::Unanswered(Outcome::Refused))
             }
             RelayedReply { reply, .. } => {
-                self.places.note_reply(pop, &reply, self.connection.session.version);
+                self.places.note_reply(pop, &reply, self.client.requester.session.version);
                 Ok(self.judge(reply))
             }
         }

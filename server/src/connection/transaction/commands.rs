@@ -1,181 +1,282 @@
-//! `MULTI`, `EXEC`, `DISCARD`, `WATCH` and `UNWATCH` of a connection. [`Exec`] executes the queued commands.
+//! `MULTI`, `EXEC`, `DISCARD`, `WATCH` and `UNWATCH` of a connection. [`Exec`] executes the queued commands on this node.
 
-use carousel_commands::{KeyPlace, Now};
+use std::ops::ControlFlow;
+
+use carousel_commands::{KeyPlace, Now, is_flush};
 use carousel_protocol::SlotId;
-use carousel_protocol::command_table::{CommandId, CommandSpec};
-use carousel_protocol::resp::Argv;
 use carousel_shard::Refusal;
-use carousel_shard::command::slots_of;
+use carousel_shard::command::{OwnedCommand, slots_of};
 
-use super::multi::Queued;
-use crate::connection::request::{Begun, Flow, later};
-use crate::connection::serve::Connection;
-use crate::connection::work::Task;
-use crate::execute::search::may_query_in_transaction;
+use super::multi::{Multi, Queued};
+use super::relayed_exec;
+use crate::connection::flow::{Begun, Flow, Task, later, refused};
+use crate::connection::flush;
+use crate::connection::pipeline::Pipeline;
+use crate::connection::requester::Requester;
 use crate::execute::transaction::exec::{Exec, NotNow, refusal_of_exec};
 use crate::execute::transaction::footprint::key_slots;
 use crate::execute::{error_reply, reply_of};
-use crate::plan::CROSS_SLOT;
+use crate::plan::{CROSS_SLOT, Incoming, Queuing};
 use crate::relay::transaction::across::RelayedWatch;
-use crate::worker::ShardGuard;
+use crate::worker::{ShardGuard, ShardHandle};
 
 const ABORTED: &str = "EXECABORT Transaction discarded because of previous errors.";
+const WATCH_IN_MULTI: &str = "ERR WATCH inside MULTI is not allowed";
 
-impl Connection {
-    /// Queues a command after `MULTI`.
-    pub(crate) fn queue(
-        &mut self,
-        now: Now,
-        spec: &'static CommandSpec,
-        slot: Option<SlotId>,
-        argv: Argv<'_>,
-    ) -> Flow {
-        if !self.session.kind().relays() && spec.id != CommandId::Unwatch {
-            slot.and_then(|slot| self.redirection_of(slot)).map_or(Ok(()), Err)?;
-            // As in Redis, check memory for any command, because the queue takes memory too. Without keys, check this shard.
-            let slots = key_slots(spec, argv).chain(slot.is_none().then(|| self.handle.first_slot()));
-            self.handle
-                .make_room(now, slots)
-                .map_err(|refusal| Refusal::Answer(refusal.into_text().into()))?;
-        }
-        if !(self.session.kind().relays()
-            && may_query_in_transaction(&self.handle, spec, self.multi.database(&self.session)))
-        {
-            self.multi.admit(spec, argv).map_err(|text| Refusal::Answer(text.into()))?;
-        }
-        self.multi.push(spec, self.session.database, argv).map_err(|text| Refusal::Answer(text.into()))?;
-        self.session.client.set_queued(self.multi.queued());
-        self.reply(|out| out.simple("QUEUED")).and(Ok(Begun::PassedOn))
+/// `MULTI`.
+pub(in crate::connection) fn open(requester: &Requester, pipeline: &mut Pipeline, multi: &mut Multi) -> Flow {
+    if !multi.open() {
+        return pipeline.fail("ERR MULTI calls can not be nested");
     }
+    requester.session.client.set_queued(multi.queued());
+    pipeline.reply_ok()
+}
 
-    /// Any shard knows, but the slot's own is needed next.
-    fn redirection_of(&self, slot: SlotId) -> Option<Refusal> {
-        let handle = Some(&self.handle).filter(|handle| handle.is_in_cluster())?;
-        match handle.enter_for(handle.owner(slot), Some(slot)) {
-            Ok(shard) => shard.core.config.redirect(slot),
-            Err(refusal) => Some(refusal).filter(|refusal| !refusal.waits()),
+/// Queues a command after `MULTI`. A refusal makes `EXEC` fail.
+pub(in crate::connection) fn queue(
+    requester: &Requester,
+    pipeline: &mut Pipeline,
+    multi: &mut Multi,
+    now: Now,
+    request: &Incoming<'_>,
+    queuing: Queuing,
+) -> Flow {
+    let Requester { handle, session, .. } = requester;
+    let Incoming { spec, argv, slot } = *request;
+    if queuing.is_checked {
+        if let Some(redirection) = slot.and_then(|slot| redirection_of(handle, slot)) {
+            return Err(redirection);
+        }
+        // As in Redis, check memory for any command, because the queue takes memory too. Without keys, check this shard.
+        let slots = key_slots(spec, argv).chain(slot.is_none().then(|| handle.first_slot()));
+        if let Err(refusal) = handle.make_room(now, slots) {
+            return refused(refusal.into_text());
         }
     }
-
-    /// MULTI, EXEC, DISCARD, WATCH, UNWATCH.
-    pub(crate) fn run_transaction(&mut self, now: Now, spec: &'static CommandSpec, argv: Argv<'_>) -> Flow {
-        match spec.id {
-            CommandId::Multi if !self.multi.open() => return self.fail("ERR MULTI calls can not be nested"),
-            CommandId::Multi => self.session.client.set_queued(self.multi.queued()),
-            CommandId::Exec => return self.exec(now, spec, argv),
-            CommandId::Discard if !self.multi.is_open() => return self.fail("ERR DISCARD without MULTI"),
-            CommandId::Discard | CommandId::Unwatch => self.discard_transaction(),
-            CommandId::Watch if self.multi.is_open() => {
-                return self.fail("ERR WATCH inside MULTI is not allowed");
-            }
-            CommandId::Watch => return self.watch(now, spec, argv),
-            other => unreachable!("{other:?} is not about transactions"),
-        }
-        self.reply(|out| out.ok())
+    if !queuing.is_allowed {
+        return refused("ERR Command not allowed inside a transaction");
     }
-
-    pub(crate) fn discard_transaction(&mut self) {
-        self.multi.discard();
-        self.multi.unwatch(&self.handle);
-        self.session.client.set_queued(None);
+    if let Err(text) = multi.push(spec, session.database, argv) {
+        return refused(text);
     }
+    session.client.set_queued(multi.queued());
+    pipeline.reply(session.version, |out| out.simple("QUEUED"))?;
+    Ok(Begun::PassedOn)
+}
 
-    fn watch(&mut self, now: Now, spec: &'static CommandSpec, argv: Argv<'_>) -> Flow {
-        let slots = if self.session.kind().relays() { Vec::new() } else { slots_of(spec, argv) };
-        if !self.handle.may_cross_slots() && slots.iter().any(|slot| *slot != slots[0]) {
-            return self.fail(CROSS_SLOT);
-        }
-        if let Some(redirection) = slots.iter().find_map(|slot| self.redirection_of(*slot)) {
-            return self.fail(&redirection.into_text_for(self.session.is_tls));
-        }
-        if self.multi.dirty_flag().is_set() {
-            // EXEC will fail in any case.
-            return self.reply(|out| out.ok());
-        }
-        let (new, dirty) = match self.multi.watch(self.caller().database, argv) {
-            Ok(watched) => watched,
-            Err(text) => return self.fail(text),
-        };
-        self.session.client.set_watch(&dirty, self.multi.watched_bytes());
-        if self.handle.is_node_loading() && !self.session.kind().relays() {
-            // The loaded shards will replace these, and the node may turn out not to serve the keys. So EXEC must fail.
-            dirty.set();
-            return self.reply(|out| out.ok());
-        }
-        for (n, key) in new.iter().enumerate() {
-            if !self.session.kind().relays()
-                && let Some(mut shard) = self.handle.try_enter(self.handle.owner(key.0))
-            {
-                self.watch_key(&mut shard, now, key);
-            } else {
-                return later(Task::Watch(new[n..].to_vec()));
-            }
-        }
-        self.reply(|out| out.ok())
+/// Any shard knows, but the slot's own is needed next.
+fn redirection_of(handle: &ShardHandle, slot: SlotId) -> Option<Refusal> {
+    if !handle.is_in_cluster() {
+        return None;
     }
-
-    fn exec(&mut self, now: Now, spec: &'static CommandSpec, argv: Argv<'_>) -> Flow {
-        self.session.client.set_queued(None);
-        let flow = match self.multi.take() {
-            Queued::Nothing => return self.fail("ERR EXEC without MULTI"),
-            Queued::Broken => self.fail(ABORTED),
-            Queued::Commands(commands) if self.session.kind().relays() => {
-                self.relay_exec(now, (spec, argv), commands)
-            }
-            Queued::Commands(commands) => {
-                match Exec::plan(&self.handle, commands, self.multi.watches(), self.caller(), &self.view) {
-                    Some(exec) => self.exec_here(now, exec),
-                    None => self.fail(CROSS_SLOT),
-                }
-            }
-        };
-        if !matches!(flow, Ok(Begun::Task(_))) {
-            self.multi.unwatch(&self.handle);
-        }
-        flow
+    match handle.enter_for(handle.owner(slot), Some(slot)) {
+        Ok(shard) => shard.core.config.redirect(slot),
+        Err(refusal) => Some(refusal).filter(|refusal| !refusal.waits()),
     }
+}
 
-    fn exec_here(&mut self, now: Now, exec: Exec) -> Flow {
-        exec.commands().for_each(|command| self.make_way_for_flush(command.spec));
-        let start = self.batch.out.len();
-        let writes = exec.commands().any(|command| command.spec.may_write());
-        if exec.commands().any(|command| self.is_saved_after(command.spec)) {
-            return later(Task::Exec(exec));
-        }
-        match exec.execute_now(
-            &self.handle,
-            now,
-            (&mut self.session, self.multi.watched()),
-            &mut self.batch.out,
-        ) {
-            Ok(finished) => {
-                let waits = self.hold_for_messages(finished);
-                // A command may have turned on tracking, say, or changed a setting.
-                self.after_session_command(now);
-                Ok(self.replied(waits, writes, start))
-            }
-            Err(NotNow::Waits(exec)) => later(Task::Exec(*exec)),
-            Err(NotNow::Refused(refusal)) => Err(refusal_of_exec(refusal)),
+pub(in crate::connection) fn discard(
+    requester: &Requester,
+    pipeline: &mut Pipeline,
+    multi: &mut Multi,
+) -> Flow {
+    if !multi.is_open() {
+        return pipeline.fail("ERR DISCARD without MULTI");
+    }
+    unwatch(requester, pipeline, multi)
+}
+
+pub(in crate::connection) fn unwatch(
+    requester: &Requester,
+    pipeline: &mut Pipeline,
+    multi: &mut Multi,
+) -> Flow {
+    multi.discard(requester);
+    pipeline.reply_ok()
+}
+
+/// `WATCH` of keys on this node.
+pub(in crate::connection) fn watch(
+    requester: &Requester,
+    pipeline: &mut Pipeline,
+    multi: &mut Multi,
+    now: Now,
+    request: &Incoming<'_>,
+) -> Flow {
+    let handle = &requester.handle;
+    if multi.is_open() {
+        return pipeline.fail(WATCH_IN_MULTI);
+    }
+    let slots = slots_of(request.spec, request.argv);
+    if !handle.may_cross_slots() && slots.iter().any(|slot| *slot != slots[0]) {
+        return pipeline.fail(CROSS_SLOT);
+    }
+    if let Some(redirection) = slots.iter().find_map(|slot| redirection_of(handle, *slot)) {
+        return pipeline.fail(&redirection.into_text_for(requester.session.is_tls));
+    }
+    let new = match add_watches(requester, multi, request) {
+        Ok(Some(new)) => new,
+        Ok(None) => return pipeline.reply_ok(),
+        Err(text) => return pipeline.fail(text),
+    };
+    if handle.is_node_loading() {
+        // The loaded shards will replace these, and the node may turn out not to serve the keys. So EXEC must fail.
+        multi.dirty_flag().set();
+        return pipeline.reply_ok();
+    }
+    for (n, key) in new.iter().enumerate() {
+        match handle.try_enter(handle.owner(key.0)) {
+            Some(mut shard) => watch_key(&mut shard, multi, now, key),
+            None => return later(Task::Watch(new[n..].to_vec())),
         }
     }
+    pipeline.reply_ok()
+}
 
-    fn watch_key(&self, shard: &mut ShardGuard<'_>, now: Now, key: &KeyPlace) {
-        shard.core.watch(now, std::slice::from_ref(key), self.multi.dirty_flag());
+/// `WATCH` of a client that relays.
+pub(in crate::connection) fn relay_watch(
+    requester: &Requester,
+    pipeline: &mut Pipeline,
+    multi: &mut Multi,
+    request: &Incoming<'_>,
+) -> Flow {
+    if multi.is_open() {
+        return pipeline.fail(WATCH_IN_MULTI);
     }
+    match add_watches(requester, multi, request) {
+        Ok(Some(new)) if !new.is_empty() => later(Task::RelayWatch(new)),
+        Ok(_) => pipeline.reply_ok(),
+        Err(text) => pipeline.fail(text),
+    }
+}
 
-    /// Watches keys whose shards are busy or on other nodes.
-    pub(crate) async fn watch_later(&mut self, new: Vec<KeyPlace>) -> Vec<u8> {
-        if !self.session.kind().relays() {
-            for key in &new {
-                let mut shard = self.handle.enter_when_free(self.handle.owner(key.0)).await;
-                self.watch_key(&mut shard, self.handle.now(), key);
-            }
-        } else if let Err(text) =
-            self.multi.relayed.get_or_insert_with(|| RelayedWatch::new(&self.router)).add(new).await
-        {
-            self.multi.dirty_flag().set();
-            return error_reply(&text);
+/// Records the keys of a `WATCH`, and returns those that are new. `None` if `EXEC` will fail in any case.
+fn add_watches(
+    requester: &Requester,
+    multi: &mut Multi,
+    request: &Incoming<'_>,
+) -> Result<Option<Vec<KeyPlace>>, &'static str> {
+    if multi.dirty_flag().is_set() {
+        return Ok(None);
+    }
+    let (new, dirty) = multi.watch(requester.caller().database, request.argv)?;
+    requester.session.client.set_watch(&dirty, multi.watched_bytes());
+    Ok(Some(new))
+}
+
+fn watch_key(shard: &mut ShardGuard<'_>, multi: &Multi, now: Now, key: &KeyPlace) {
+    shard.core.watch(now, std::slice::from_ref(key), multi.dirty_flag());
+}
+
+/// Carries out [`Task::Watch`].
+pub(in crate::connection) async fn watch_when_free(
+    requester: &Requester,
+    multi: &Multi,
+    keys: Vec<KeyPlace>,
+) -> Vec<u8> {
+    let handle = &requester.handle;
+    for key in &keys {
+        let mut shard = handle.enter_when_free(handle.owner(key.0)).await;
+        watch_key(&mut shard, multi, handle.now(), key);
+    }
+    reply_of(requester.session.version, |out| out.ok())
+}
+
+/// Carries out [`Task::RelayWatch`].
+pub(in crate::connection) async fn watch_at_primaries(
+    requester: &Requester,
+    multi: &mut Multi,
+    keys: Vec<KeyPlace>,
+) -> Vec<u8> {
+    let watch = multi.relayed.get_or_insert_with(|| RelayedWatch::new(&requester.router));
+    if let Err(text) = watch.add(keys).await {
+        multi.dirty_flag().set();
+        return error_reply(&text);
+    }
+    reply_of(requester.session.version, |out| out.ok())
+}
+
+/// `EXEC` on this node.
+pub(in crate::connection) fn exec(
+    requester: &mut Requester,
+    pipeline: &mut Pipeline,
+    multi: &mut Multi,
+    now: Now,
+) -> Flow {
+    let commands = match take_commands(requester, pipeline, multi) {
+        ControlFlow::Continue(commands) => commands,
+        ControlFlow::Break(failed) => return failed,
+    };
+    let flow = match Exec::plan(&requester.handle, commands, multi.watches(), requester.planner().view()) {
+        Some(exec) => exec_here(requester, pipeline, multi, now, exec),
+        None => pipeline.fail(CROSS_SLOT),
+    };
+    end_watch(requester, multi, flow)
+}
+
+/// `EXEC` of a client that relays.
+pub(in crate::connection) fn relay_exec(
+    requester: &mut Requester,
+    pipeline: &mut Pipeline,
+    multi: &mut Multi,
+    now: Now,
+    request: &Incoming<'_>,
+) -> Flow {
+    let commands = match take_commands(requester, pipeline, multi) {
+        ControlFlow::Continue(commands) => commands,
+        ControlFlow::Break(failed) => return failed,
+    };
+    let flow = relayed_exec::start(requester, pipeline, multi, now, request, commands);
+    end_watch(requester, multi, flow)
+}
+
+/// Takes the commands of an `EXEC` from the queue, or fails it.
+fn take_commands(
+    requester: &Requester,
+    pipeline: &mut Pipeline,
+    multi: &mut Multi,
+) -> ControlFlow<Flow, Vec<OwnedCommand>> {
+    requester.session.client.set_queued(None);
+    match multi.take() {
+        Queued::Nothing => ControlFlow::Break(pipeline.fail("ERR EXEC without MULTI")),
+        Queued::Broken => ControlFlow::Break(end_watch(requester, multi, pipeline.fail(ABORTED))),
+        Queued::Commands(commands) => ControlFlow::Continue(commands),
+    }
+}
+
+/// Stops watching keys after an `EXEC`, unless a task still needs them.
+fn end_watch(requester: &Requester, multi: &mut Multi, flow: Flow) -> Flow {
+    if !matches!(flow, Ok(Begun::Task(_))) {
+        multi.unwatch(&requester.handle);
+    }
+    flow
+}
+
+fn exec_here(
+    requester: &mut Requester,
+    pipeline: &mut Pipeline,
+    multi: &Multi,
+    now: Now,
+    exec: Exec,
+) -> Flow {
+    if exec.commands().any(|command| is_flush(command.spec)) {
+        flush::make_way(requester);
+    }
+    if exec.commands().any(|command| flush::is_saved_after(&requester.handle, command.spec)) {
+        return later(Task::Exec(exec));
+    }
+    let start = pipeline.out().len();
+    let writes = exec.commands().any(|command| command.spec.may_write());
+    match exec.execute_now(&requester.handle, now, (&mut requester.session, multi.watched()), pipeline.out())
+    {
+        Ok(finished) => {
+            let waits = pipeline.hold_for_messages(finished);
+            pipeline.await_commits(waits, requester.write_quorum_if(writes), start);
+            // A command may have turned on tracking, say, or changed a setting.
+            requester.end_session_command();
+            Ok(Begun::Reconfigured)
         }
-        reply_of(self.session.version, |out| out.ok())
+        Err(NotNow::Waits(exec)) => later(Task::Exec(*exec)),
+        Err(NotNow::Refused(refusal)) => Err(refusal_of_exec(refusal)),
     }
 }

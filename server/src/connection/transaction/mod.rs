@@ -7,5 +7,11 @@
 //! | `relayed_exec` | divides the `EXEC` of a client that relays |
 
 mod commands;
-pub(crate) mod multi;
-pub(crate) mod relayed_exec;
+mod multi;
+mod relayed_exec;
+
+pub(super) use self::commands::{
+    discard, exec, open, queue, relay_exec, relay_watch, unwatch, watch, watch_at_primaries, watch_when_free,
+};
+pub(super) use self::multi::Multi;
+pub(super) use self::relayed_exec::ExecInParts;

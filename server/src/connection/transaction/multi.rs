@@ -8,12 +8,15 @@ use carousel_commands::data::exec::database_of;
 use carousel_commands::{DirtyFlag, KeyPlace};
 use carousel_node::clients::session::Session;
 use carousel_node::limits;
-use carousel_protocol::command_table::{CommandId, CommandSpec, Place};
+use carousel_protocol::command_table::{CommandId, CommandSpec};
 use carousel_protocol::resp::Argv;
 use carousel_protocol::{Database, SlotId};
+use carousel_shard::Refusal;
 use carousel_shard::command::OwnedCommand;
 use carousel_shard::distributed::Check;
 
+use crate::connection::requester::Requester;
+use crate::execute::transaction::exec::{Watches, aborted_because};
 use crate::plan::Limits;
 use crate::relay::transaction::across::RelayedWatch;
 use crate::worker::ShardHandle;
@@ -23,14 +26,14 @@ const WATCHED_KEY_BYTES: usize = 96;
 
 /// A connection's transaction, from the first WATCH to EXEC.
 #[derive(Default)]
-pub(crate) struct Multi {
+pub(in crate::connection) struct Multi {
     queue: Option<Queue>,
     watches: HashSet<KeyPlace>,
     /// Their memory, here and on their shards.
     watched_bytes: usize,
     dirty: DirtyFlag,
     /// For a client that relays, the watch at the keys' primaries.
-    pub(crate) relayed: Option<RelayedWatch>,
+    pub(super) relayed: Option<RelayedWatch>,
 }
 
 #[derive(Default)]
@@ -45,7 +48,7 @@ struct Queue {
 }
 
 /// What EXEC finds.
-pub(crate) enum Queued {
+pub(super) enum Queued {
     /// No MULTI came before.
     Nothing,
     /// A command was refused.
@@ -57,34 +60,34 @@ pub(crate) enum Queued {
 impl Multi {
     /// Whether commands are queued instead of executed.
     #[inline]
-    pub(crate) fn is_open(&self) -> bool {
+    pub(in crate::connection) fn is_open(&self) -> bool {
         self.queue.is_some()
     }
 
     /// How many commands are queued, and how many bytes they take; `None` without MULTI.
-    pub(crate) fn queued(&self) -> Option<(usize, usize)> {
+    pub(super) fn queued(&self) -> Option<(usize, usize)> {
         self.queue.as_ref().map(|queue| (queue.commands.len(), queue.bytes))
     }
 
     /// The queued commands.
-    pub(crate) fn commands(&self) -> &[OwnedCommand] {
+    pub(in crate::connection) fn commands(&self) -> &[OwnedCommand] {
         self.queue.as_ref().map_or(&[], |queue| &queue.commands)
     }
 
     /// What the session's next command is checked against. `EXEC` checks it again, because a queued `SELECT` may fail.
     #[inline]
-    pub(crate) fn limits<'a>(&self, session: &'a Session) -> Option<Limits<'a>> {
+    pub(in crate::connection) fn limits<'a>(&self, session: &'a Session) -> Option<Limits<'a>> {
         let account = session.login.limits.as_deref()?;
         Some(Limits { account, database: self.database(session) })
     }
 
     /// Whether EXEC would write.
-    pub(crate) fn writes(&self) -> bool {
+    pub(in crate::connection) fn writes(&self) -> bool {
         self.commands().iter().any(|command| command.spec.may_write())
     }
 
     /// `MULTI`. Returns false if a transaction is already open.
-    pub(crate) fn open(&mut self) -> bool {
+    pub(super) fn open(&mut self) -> bool {
         if self.queue.is_some() {
             return false;
         }
@@ -94,33 +97,22 @@ impl Multi {
 
     /// A command was refused: EXEC will not execute the others either.
     #[inline]
-    pub(crate) fn refuse(&mut self) {
+    pub(in crate::connection) fn refuse(&mut self) {
         if let Some(queue) = &mut self.queue {
             queue.is_broken = true;
         }
     }
 
     /// The database of the next queued command, if no queued `SELECT` fails.
-    pub(crate) fn database(&self, session: &Session) -> Database {
+    pub(in crate::connection) fn database(&self, session: &Session) -> Database {
         self.queue.as_ref().and_then(|queue| queue.selected).unwrap_or(session.database)
-    }
-
-    /// Fails `EXEC`, and returns the text of the error, if a command cannot run in a transaction.
-    pub(super) fn admit(&mut self, spec: &CommandSpec, argv: Argv<'_>) -> Result<(), &'static str> {
-        let begins_later = matches!(spec.id, CommandId::BgSave | CommandId::BgRewriteAof);
-        let is_about_waits = spec.place == Place::Connection && spec.is_coordination();
-        if matches!(spec.place_for(argv), Place::Control) && !begins_later || is_about_waits {
-            self.refuse();
-            return Err("ERR Command not allowed inside a transaction");
-        }
-        Ok(())
     }
 
     /// Queues a command.
     ///
     /// # Errors
     /// The text of an error. `EXEC` will then fail.
-    pub(crate) fn push(
+    pub(super) fn push(
         &mut self,
         spec: &'static CommandSpec,
         database: Database,
@@ -148,7 +140,7 @@ impl Multi {
     }
 
     /// EXEC: takes what is queued.
-    pub(crate) fn take(&mut self) -> Queued {
+    pub(super) fn take(&mut self) -> Queued {
         match self.queue.take() {
             None => Queued::Nothing,
             Some(queue) if queue.is_broken => Queued::Broken,
@@ -156,9 +148,31 @@ impl Multi {
         }
     }
 
-    /// `DISCARD` and `RESET`. Returns false if no transaction is open.
-    pub(super) fn discard(&mut self) -> bool {
-        self.queue.take().is_some()
+    /// Drops the queued commands, and stops watching keys.
+    pub(in crate::connection) fn discard(&mut self, requester: &Requester) {
+        self.queue = None;
+        self.unwatch(&requester.handle);
+        requester.session.client.set_queued(None);
+    }
+
+    /// What a client hears of the final refusal of a command that has not begun. A refused `EXEC` discards its transaction.
+    #[cold]
+    pub(in crate::connection) fn abort_if_exec(
+        &mut self,
+        requester: &Requester,
+        spec: &CommandSpec,
+        refusal: Refusal,
+    ) -> Refusal {
+        if spec.id != CommandId::Exec {
+            return refusal;
+        }
+        self.discard(requester);
+        Refusal::Answer(aborted_because(&refusal.into_text()))
+    }
+
+    /// Whether nothing ties the connection to its thread.
+    pub(in crate::connection) fn is_idle(&self) -> bool {
+        !self.is_open() && self.watches.is_empty() && self.relayed.is_none() && !self.dirty.is_set()
     }
 
     /// Adds the keys of a `WATCH`. Returns those that are new, and the dirty flag that a change will set.
@@ -201,7 +215,7 @@ impl Multi {
     }
 
     /// The keys that are watched.
-    pub(crate) fn watches(&self) -> &HashSet<KeyPlace> {
+    pub(in crate::connection) fn watches(&self) -> &HashSet<KeyPlace> {
         &self.watches
     }
 
@@ -211,12 +225,12 @@ impl Multi {
     }
 
     /// The watched keys and their flag.
-    pub(crate) fn watched(&self) -> crate::execute::transaction::exec::Watches<'_> {
+    pub(in crate::connection) fn watched(&self) -> Watches<'_> {
         (&self.watches, &self.dirty)
     }
 
     /// Set once a watched key has changed.
-    pub(crate) fn dirty_flag(&self) -> &DirtyFlag {
+    pub(in crate::connection) fn dirty_flag(&self) -> &DirtyFlag {
         &self.dirty
     }
 
@@ -232,7 +246,7 @@ impl Multi {
     }
 
     /// UNWATCH, and the end of a transaction or of the connection.
-    pub(crate) fn unwatch(&mut self, handle: &Rc<ShardHandle>) {
+    pub(in crate::connection) fn unwatch(&mut self, handle: &Rc<ShardHandle>) {
         if self.watches.is_empty() {
             return;
         }
@@ -249,13 +263,6 @@ impl Multi {
             });
         }
     }
-}
-
-/// Whether a command executes at once even after `MULTI`.
-#[inline]
-pub(crate) fn is_never_queued(spec: &CommandSpec) -> bool {
-    matches!(spec.place, Place::Transaction) && spec.id != CommandId::Unwatch
-        || matches!(spec.id, CommandId::Quit | CommandId::Reset)
 }
 
 #[cfg(test)]

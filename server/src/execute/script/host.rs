@@ -34,10 +34,9 @@ use crate::execute::search::may_query_in_transaction;
 use crate::execute::session::execute_in_session;
 use crate::execute::transaction::footprint::{SlotSet, key_slots};
 use crate::execute::{copy, error_reply, view};
-use crate::plan::OneShard;
 use crate::plan::{
-    Limits, Plan, Rejection, Relayed, Target, View, first_slot, is_permitted, plan, reads_unnamed_keys,
-    uses_all_slots,
+    Incoming, Limits, LocalPlan, OneShard, Rejection, Target, View, check, first_slot, is_permitted,
+    reads_unnamed_keys, uses_all_slots,
 };
 use crate::worker::ShardHandle;
 
@@ -102,7 +101,8 @@ impl Host<'_> {
         let handle = context.handle.clone();
         let caller = context.caller;
         let mut reply = Vec::with_capacity(REPLY_BYTES);
-        let (mut view, is_stored) = (view(&handle), matches!(context.keyspace, Keyspace::Stored(_)));
+        let is_stored = matches!(context.keyspace, Keyspace::Stored(_));
+        let mut view = view(&handle, caller.only_shard);
         view.may_cross_slots |= !is_stored;
         if is_stored {
             let transaction = context.transaction();
@@ -184,11 +184,13 @@ impl Host<'_> {
         let at = out.len();
         let began_ns = clock::now_ns();
         let command = CommandRef { spec, argv, database: caller.database };
-        let executed = match plan(spec, argv, first_slot(spec, argv), caller, self.limits(), &self.view) {
-            Plan::Reject(Rejection::Subcommand) if spec.subcommand(argv.get(1)).is_none() => {
+        let request = Incoming::new(spec, argv);
+        let checked = check(&request, caller.user.is_some(), self.limits());
+        let executed = match checked.map(|()| self.view.plan(&request, caller.database)) {
+            Err(Rejection::Subcommand) if spec.subcommand(argv.get(1)).is_none() => {
                 return Err(UNKNOWN.into());
             }
-            Plan::Reject(Rejection::Arity | Rejection::Subcommand) => {
+            Err(Rejection::Arity | Rejection::Subcommand) => {
                 return Err("ERR Wrong number of args calling Redis command from script".into());
             }
             _ if spec.flags_for(argv).contains(Flags::NOSCRIPT) && !self.may_query(spec)
@@ -196,7 +198,7 @@ impl Host<'_> {
             {
                 Err(NOT_ALLOWED.into())
             }
-            Plan::Reject(Rejection::NoPermission) => {
+            Err(Rejection::NoPermission) => {
                 let account = self.limits.as_deref().expect("only a limited user is denied");
                 Err(self
                     .context
@@ -207,12 +209,12 @@ impl Host<'_> {
             _ if self.program.is_read_only && (spec.is_write() || spec.is_publish()) => {
                 Err("ERR Write commands are not allowed from read-only scripts.".into())
             }
-            Plan::Reject(_) => Err(self.outside_slot(OTHER_SLOT).into()),
-            Plan::Relayed(Relayed::Search) => self.query(OwnedCommand::of_caller(caller, spec, argv), out),
-            Plan::Session | Plan::Report => {
+            Err(_) | Ok(LocalPlan::CrossSlot) => Err(self.outside_slot(OTHER_SLOT).into()),
+            Ok(LocalPlan::Search) => self.query(OwnedCommand::of_caller(caller, spec, argv), out),
+            Ok(LocalPlan::Session | LocalPlan::Report) => {
                 self.execute_without_keys(OwnedCommand::of_caller(caller, spec, argv), out)
             }
-            plan => plan
+            Ok(plan) => plan
                 .target(&self.view)
                 .map_or(Err(NOT_ALLOWED.into()), |target| self.execute_on_keys(spec, argv, target, out)),
         };

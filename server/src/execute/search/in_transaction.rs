@@ -15,11 +15,11 @@ use crate::execute::error_reply;
 use crate::execute::script::Program;
 use crate::execute::transaction::Transaction;
 use crate::execute::transaction::footprint::Footprint;
+use crate::plan::NOT_UNSHARDED;
 use crate::worker::ShardHandle;
 use crate::worker::indexing::HeldSlot;
 
 /// The error for a query that was queued before its database became sharded.
-pub(crate) const NOT_UNSHARDED: &str = "ERR A transaction can search only an unsharded database";
 const ON_COPIES: &str =
     "ERR A transaction or script over several databases cannot search. Nothing was changed";
 

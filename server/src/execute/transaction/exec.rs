@@ -9,7 +9,7 @@ use carousel_admin::debug_refusal;
 use carousel_commands::{DirtyFlag, KeyPlace, Now};
 use carousel_node::clients::pubsub::PublicationId;
 use carousel_node::clients::session::Session;
-use carousel_protocol::command_table::{CommandId, Place};
+use carousel_protocol::command_table::CommandId;
 use carousel_protocol::resp::ReplyWriter;
 use carousel_protocol::{ShardId, SlotId};
 use carousel_relay::Options;
@@ -31,7 +31,7 @@ use crate::execute::search::in_transaction::{begin_with_indexes, may_search};
 use crate::execute::session::{detached_session, execute_in_session};
 use crate::execute::{Failure, Transacted, caller, copy, each_shard, error_reply, migrate, script, view};
 use crate::plan::OneShard;
-use crate::plan::{CROSS_SLOT, Plan, Target, View, route_owned};
+use crate::plan::{CROSS_SLOT, LocalPlan, Target, View, is_debug_on_keys};
 use crate::worker::{ShardGuard, ShardHandle};
 
 const EXEC_REPLIES_TOO_LONG: &str =
@@ -46,7 +46,7 @@ pub(crate) type Watches<'a> = (&'a HashSet<KeyPlace>, &'a DirtyFlag);
 
 /// Queued commands, planned.
 pub(crate) struct Exec {
-    steps: Vec<(OwnedCommand, Plan)>,
+    steps: Vec<(OwnedCommand, LocalPlan)>,
     footprint: Footprint,
     /// The shard of its slot, in a cluster.
     owner: Option<ShardId>,
@@ -75,7 +75,6 @@ impl Exec {
         handle: &ShardHandle,
         commands: Vec<OwnedCommand>,
         watched: &HashSet<KeyPlace>,
-        caller: Caller,
         view: &View,
     ) -> Option<Self> {
         let requests = commands.iter().map(|command| (command.spec, command.argv()));
@@ -84,8 +83,8 @@ impl Exec {
         if !view.may_cross_slots && footprint.all_named().any(|slot| Some(slot) != first) {
             return None;
         }
-        let step = |command: OwnedCommand| match route_owned(&command, caller, view) {
-            Plan::Script(None) if !view.may_cross_slots => (command, Plan::Script(first)),
+        let step = |command: OwnedCommand| match view.plan_owned(&command) {
+            LocalPlan::Script(None) if !view.may_cross_slots => (command, LocalPlan::Script(first)),
             plan => (command, plan),
         };
         let owner = first.filter(|_| handle.has_other_members()).map(|slot| handle.owner(slot));
@@ -107,9 +106,9 @@ impl Exec {
         (session, watches): (&mut Session, Watches<'_>),
         out: &mut Vec<u8>,
     ) -> Result<Finished, NotNow> {
-        let may_wait = |(_, plan): &(_, Plan)| match plan {
-            Plan::Copy(_) => handle.shard_count > 1,
-            plan => matches!(plan, Plan::Migrate | Plan::Report | Plan::Script(_)),
+        let may_wait = |(_, plan): &(_, LocalPlan)| match plan {
+            LocalPlan::Copy(_) => handle.shard_count > 1,
+            plan => matches!(plan, LocalPlan::Migrate | LocalPlan::Report | LocalPlan::Script(_)),
         };
         if self.steps.iter().any(may_wait) || self.other_thread(handle).is_some() {
             return Err(NotNow::Waits(Box::new(self)));
@@ -190,7 +189,7 @@ impl Exec {
 async fn execute_steps(
     mut transaction: Transaction,
     (session, (watched, dirty)): (&mut Session, Watches<'_>),
-    steps: Vec<(OwnedCommand, Plan)>,
+    steps: Vec<(OwnedCommand, LocalPlan)>,
     poll_gone: Option<&mut PollGone<'_>>,
     out: &mut Vec<u8>,
 ) -> Finished {
@@ -214,8 +213,8 @@ async fn execute_steps(
     run_steps(context, steps, (Some(session), poll_gone), out, end_step).await.finish_unrelayed()
 }
 
-fn needs_locks(plan: Plan) -> bool {
-    matches!(plan, Plan::Migrate | Plan::Report | Plan::Copy(_))
+fn needs_locks(plan: LocalPlan) -> bool {
+    matches!(plan, LocalPlan::Migrate | LocalPlan::Report | LocalPlan::Copy(_))
 }
 
 /// An `EXEC`, a script or a single command that runs as a transaction on one slot, at the slot's primary.
@@ -365,10 +364,14 @@ fn may_leave_slot(handle: &ShardHandle, command: &OwnedCommand) -> bool {
 pub(super) fn steps_on(
     commands: Vec<OwnedCommand>,
     target: Target,
-) -> impl Iterator<Item = (OwnedCommand, Plan)> {
+) -> impl Iterator<Item = (OwnedCommand, LocalPlan)> {
     let slot = if let Target::One(OneShard { slot, .. }) = target { Some(slot) } else { None };
     commands.into_iter().map(move |command| {
-        if command.spec.is_script() { (command, Plan::Script(slot)) } else { (command, Plan::Data(target)) }
+        if command.spec.is_script() {
+            (command, LocalPlan::Script(slot))
+        } else {
+            (command, LocalPlan::Data(target))
+        }
     })
 }
 
@@ -376,13 +379,14 @@ pub(super) fn steps_on(
 /// start of its reply and its nanoseconds.
 pub(super) async fn run_steps(
     mut context: Box<Context>,
-    steps: impl IntoIterator<Item = (OwnedCommand, Plan)>,
+    steps: impl IntoIterator<Item = (OwnedCommand, LocalPlan)>,
     (mut session, mut poll_gone): (Option<&mut Session>, Option<&mut PollGone<'_>>),
     out: &mut Vec<u8>,
     mut end: impl FnMut(&mut Context, OwnedCommand, (&mut Vec<u8>, usize), u64),
 ) -> Box<Context> {
     let handle = &context.handle.clone();
-    let (view, now) = (view(handle), handle.now());
+    let view = view(handle, context.caller.only_shard);
+    let now = handle.now();
     let mut since_ns = now.mono_ns;
     for (mut command, plan) in steps {
         if let Some(session) = &session {
@@ -404,7 +408,7 @@ pub(super) async fn run_steps(
         let at = out.len();
         context.has_effects |= spec.is_write();
         match (plan, plan.target(&view), poll_gone.as_mut()) {
-            (Plan::Script(slot), ..) => {
+            (LocalPlan::Script(slot), ..) => {
                 context.observer.show(handle, command.borrowed(), false);
                 match Program::find(handle, spec, argv) {
                     Ok(program) => {
@@ -421,7 +425,7 @@ pub(super) async fn run_steps(
             _ if let Keyspace::Copied(copies) = &mut context.keyspace => {
                 copies.workspace.execute(&command, context.caller.version, out)
             }
-            (Plan::Copy(_), _, Some(_)) if context.transaction().copies_in_steps(spec, argv) => {
+            (LocalPlan::Copy(_), _, Some(_)) if context.transaction().copies_in_steps(spec, argv) => {
                 out.extend(Box::pin(copy::in_steps(context.transaction(), &command)).await);
             }
             (_, Some(target), _) => {
@@ -429,17 +433,17 @@ pub(super) async fn run_steps(
                     out.extend(error_reply(&refusal.into_text_for(context.caller.is_tls)));
                 }
             }
-            (Plan::Migrate, _, Some(poll_gone)) => {
+            (LocalPlan::Migrate, _, Some(poll_gone)) => {
                 out.extend(
                     Box::pin(migrate::execute_within(context.transaction(), &command, poll_gone)).await,
                 );
             }
-            (Plan::Reject(_), ..) => out.extend(error_reply(CROSS_SLOT)),
+            (LocalPlan::CrossSlot, ..) => out.extend(error_reply(CROSS_SLOT)),
             _ => {
-                if plan == Plan::Report && handle.has_other_members() {
+                if plan == LocalPlan::Report && handle.has_other_members() {
                     // Waiting for the other shards would split the record.
                     handle.publish_metrics();
-                } else if plan == Plan::Report {
+                } else if plan == LocalPlan::Report {
                     context.transaction().prepare_to_wait();
                     Box::pin(each_shard::publish_metrics(handle)).await;
                 }
@@ -479,9 +483,9 @@ pub(crate) fn refusal_at_exec(
     session: &Session,
     command: &OwnedCommand,
 ) -> Option<String> {
-    let is_debug_on_keys =
-        command.spec.id == CommandId::Debug && command.spec.place_for(command.argv()) == Place::Slot;
-    if is_debug_on_keys && let Some(text) = debug_refusal(session, &handle.node) {
+    if is_debug_on_keys(command.spec, command.argv())
+        && let Some(text) = debug_refusal(session, &handle.node)
+    {
         return Some(text.into());
     }
     let account = session.login.limits.as_ref()?;

@@ -38,7 +38,7 @@ use super::observe::note_flush;
 use super::transaction::footprint::Footprint;
 use super::{copy, each_shard, malformed, view};
 use crate::plan::OneShard;
-use crate::plan::{Target, is_copy, route_owned};
+use crate::plan::{Target, is_copy};
 use crate::worker::log_writer::MISCONF_FULL;
 use crate::worker::{Frozen, KeptShard, LogSpace, ScriptLock, ShardHandle};
 
@@ -259,11 +259,12 @@ impl Transaction {
 
     /// As [`Self::execute`], for a command that has not been planned. A refusal becomes its reply.
     pub(crate) fn reply_to(&mut self, command: &OwnedCommand) -> Vec<u8> {
-        let (spec, argv, view, mut out) = (command.spec, command.argv(), view(&self.handle), Vec::new());
-        let target = route_owned(command, self.caller, &view).target(&view);
+        let view = view(&self.handle, self.caller.only_shard);
+        let target = view.plan_owned(command).target(&view).unwrap_or(Target::Several);
+        let mut out = Vec::new();
         self.caller.database = command.database;
         self.caller.counts_as_use = command.counts_as_use;
-        if let Err(refusal) = self.execute(spec, argv, target.unwrap_or(Target::Several), &mut out) {
+        if let Err(refusal) = self.execute(command.spec, command.argv(), target, &mut out) {
             ReplyWriter::new(&mut out, self.caller.version).error(&refusal.into_text_for(self.caller.is_tls));
         }
         out

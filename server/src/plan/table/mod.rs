@@ -4,15 +4,15 @@
 //! other one. After an intended change, run the test with `UPDATE_DOCS=1` and read the difference.
 
 mod requests;
+mod shown;
 mod situation;
-mod today;
 
 use std::fmt::Write as _;
 
 use carousel_shard::command::OwnedCommand;
 
+use self::shown::plan_of;
 use self::situation::{KINDS, SITUATIONS, Situation};
-use self::today::plan_of;
 
 /// Puts the items with equal keys together, in the order in which each key first appears.
 fn grouped<K: PartialEq, T>(items: impl IntoIterator<Item = (K, T)>) -> Vec<(K, Vec<T>)> {

@@ -1,15 +1,14 @@
 //! The kinds of clients and the situations of the table.
 
-use carousel_protocol::prefixes::{Rule, Rules};
-use carousel_protocol::{Database, ShardId, SlotId};
+use std::rc::Rc;
 
-#[derive(Clone, Copy)]
-pub(super) enum ClientKind {
-    ClusterNode { forwards: bool },
-    ShardPort { shard: ShardId, forwards: bool },
-    OneServer { reads_copies: bool },
-    Replica { follows_redirections: bool },
-}
+use carousel_node::clients::ClientKind;
+use carousel_protocol::prefixes::{Rule, Rules};
+use carousel_protocol::{Database, NodeId, ShardId, SlotId};
+use carousel_relay::Routes;
+use carousel_shard::Redirection;
+
+use crate::plan::{Facts, Incoming, Limits, OwnSlot, Primary, ScriptAccess, View};
 
 pub(super) const KINDS: [(&str, ClientKind); 8] = [
     ("node", ClientKind::ClusterNode { forwards: false }),
@@ -48,6 +47,16 @@ pub(super) struct Situation {
 }
 
 impl Situation {
+    pub(super) fn view(&self) -> View {
+        let shard_count = if self.has_one_shard { 1 } else { 3 };
+        View {
+            own_slot: SlotId::new(0).unwrap(),
+            shard_count,
+            may_cross_slots: self.is_lone,
+            only_shard: None,
+        }
+    }
+
     fn unshard(&mut self) -> &mut Self {
         self.database = Database::MAIN.with_home(Some(home()));
         self
@@ -119,3 +128,143 @@ pub(super) const SITUATIONS: [(&str, Change); 26] = [
     ("primary, writable replica", |it| it.lead().has_writable_replica = true),
     ("options", |it| it.has_options = true),
 ];
+
+fn redirection(slot: SlotId, host: &str) -> Box<Redirection> {
+    Redirection::to(slot, NodeId([0; 20]), host, |_| 1)
+}
+
+/// A client of one kind in a situation.
+pub(super) struct Client<'a> {
+    pub(super) kind: ClientKind,
+    pub(super) situation: &'a Situation,
+}
+
+impl Facts for Client<'_> {
+    fn is_logged_in(&self) -> bool {
+        !self.situation.is_anonymous
+    }
+
+    fn limits(&self) -> Option<Limits<'_>> {
+        None
+    }
+
+    fn is_queuing(&self) -> bool {
+        self.situation.is_queuing
+    }
+
+    fn queued_database(&self) -> Database {
+        self.situation.database
+    }
+
+    fn watches_keys(&self) -> bool {
+        self.situation.watches_keys
+    }
+
+    fn has_subscribed(&self) -> bool {
+        self.situation.is_subscriber
+    }
+
+    fn is_resp2_subscriber(&self) -> bool {
+        self.situation.is_subscriber && !self.situation.is_resp3
+    }
+
+    fn is_tracking(&self) -> bool {
+        self.situation.is_tracking
+    }
+
+    fn is_relay_idle(&self) -> bool {
+        !self.situation.has_open_requests
+    }
+
+    fn may_read_copy(&self) -> bool {
+        !self.situation.has_open_requests
+    }
+
+    fn sees_cluster_mode(&self) -> bool {
+        self.kind.follows_redirections() || !self.situation.has_options
+    }
+
+    fn debug_refusal(&self) -> Option<&'static str> {
+        self.situation.has_options.then_some("ERR DEBUG is off")
+    }
+
+    fn is_in_cluster(&self) -> bool {
+        !self.situation.is_lone
+    }
+
+    fn has_other_members(&self) -> bool {
+        !self.situation.is_lone
+    }
+
+    fn primary_of(&self, slot: SlotId) -> Primary {
+        if !self.situation.is_primary {
+            Primary::Elsewhere
+        } else if self.situation.has_open_requests {
+            Primary::BehindRelay
+        } else {
+            Primary::Here(OwnSlot { slot, shard: ShardId(0), routes: Rc::new(Routes::alone(1)) })
+        }
+    }
+
+    fn redirection_to_primary(&self, slot: SlotId) -> Option<Box<Redirection>> {
+        Some(redirection(slot, "primary"))
+    }
+
+    fn redirection_to_shard(&self, slot: SlotId) -> Option<Box<Redirection>> {
+        self.situation.has_options.then(|| redirection(slot, "shard"))
+    }
+
+    fn has_shard_endpoints(&self) -> bool {
+        self.situation.has_options
+    }
+
+    fn is_shard_id(&self, word: &[u8]) -> bool {
+        word == b"shard"
+    }
+
+    fn is_own_id(&self, word: &[u8]) -> bool {
+        word == b"myself"
+    }
+
+    fn scan_covers_given_up_slots(&self) -> bool {
+        self.situation.has_options
+    }
+
+    fn is_monitored(&self) -> bool {
+        self.situation.is_monitored
+    }
+
+    fn is_listening(&self) -> bool {
+        self.situation.has_options
+    }
+
+    fn has_indexes(&self) -> bool {
+        self.situation.has_indexes
+    }
+
+    fn access_of(&self, script: &Incoming<'_>) -> ScriptAccess {
+        if self.situation.lacks_script {
+            ScriptAccess::Unknown
+        } else if script.spec.may_write() {
+            ScriptAccess::Writes
+        } else {
+            ScriptAccess::Reads
+        }
+    }
+
+    fn has_local_reads(&self) -> bool {
+        self.situation.has_local_reads
+    }
+
+    fn has_cluster_scope(&self) -> bool {
+        self.situation.has_options
+    }
+
+    fn is_replica_read_only(&self) -> bool {
+        !self.situation.has_writable_replica
+    }
+
+    fn relies_on_saves(&self) -> bool {
+        self.situation.has_options
+    }
+}

@@ -46,7 +46,7 @@ pub(crate) fn serve(handle: &Rc<ShardHandle>, command: &OwnedCommand, version: V
 }
 
 impl Router {
-    /// Executes a command of [`crate::plan::Relayed::Nodes`], and merges the replies.
+    /// Executes a command of [`crate::plan::Apart::EveryNode`], and merges the replies.
     pub(crate) async fn execute_on_nodes(&self, command: &OwnedCommand, session: &mut Session) -> Vec<u8> {
         let argv = command.argv();
         let version = session.version;

@@ -19,12 +19,11 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use carousel_admin::control_request::{ControlRequest, SaveRequest};
-use carousel_node::NodeView;
 use carousel_node::clients::session::Session;
 use carousel_node::metrics::{Figures, Ledger};
 use carousel_protocol::NodeId;
-use carousel_protocol::command_table::{CommandId, CommandSpec};
-use carousel_protocol::resp::{Argv, Reply, Version, parse_reply};
+use carousel_protocol::command_table::{CommandId, Coverage, Scoped};
+use carousel_protocol::resp::{Reply, Version, parse_reply};
 use carousel_relay::Target;
 use carousel_settings::SettingsChange;
 use carousel_shard::command::OwnedCommand;
@@ -37,47 +36,6 @@ use crate::execute::{each_shard, error_reply, reply_of};
 use crate::relay::message::{Call, Response};
 use crate::relay::{ANSWER_TIMEOUT, Router};
 use crate::worker::ShardHandle;
-
-/// A command that covers the cluster.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Scoped {
-    Configure,
-    Rewrite,
-    ResetStats,
-    Info,
-    Log,
-    Monitor,
-    Save,
-    LastSave,
-}
-
-impl Scoped {
-    /// `None` if the command covers only this node for this client. Its arity has been checked.
-    #[inline]
-    pub(crate) fn of(spec: &CommandSpec, argv: Argv<'_>, session: &Session, node: &NodeView) -> Option<Self> {
-        let scoped = Self::named(spec, argv)?;
-        let sees_one_server = session.kind().relays() && !session.kind().is_replica();
-        let is_about_settings = matches!(scoped, Self::Configure | Self::Rewrite);
-        (sees_one_server && (is_about_settings || node.has_cluster_scope())).then_some(scoped)
-    }
-
-    #[inline]
-    fn named(spec: &CommandSpec, argv: Argv<'_>) -> Option<Self> {
-        let is = |name: &str| argv.len() > 1 && argv.get(1).eq_ignore_ascii_case(name.as_bytes());
-        Some(match spec.id {
-            CommandId::Config if is("SET") && argv.len().is_multiple_of(2) => Self::Configure,
-            CommandId::Config if is("REWRITE") => Self::Rewrite,
-            CommandId::Config if is("RESETSTAT") => Self::ResetStats,
-            CommandId::Info => Self::Info,
-            CommandId::SlowLog if !is("HELP") => Self::Log,
-            CommandId::Acl if is("LOG") => Self::Log,
-            CommandId::Monitor => Self::Monitor,
-            CommandId::BgSave | CommandId::BgRewriteAof => Self::Save,
-            CommandId::LastSave => Self::LastSave,
-            _ => return None,
-        })
-    }
-}
 
 /// What a node asks of another. Part of the peer protocol: add variants only at the end.
 #[derive(Clone, Serialize, Deserialize)]
@@ -112,16 +70,18 @@ pub(crate) async fn serve(handle: &Rc<ShardHandle>, question: Question) -> Answe
 }
 
 async fn execute_for_node(handle: &Rc<ShardHandle>, command: &OwnedCommand) -> Vec<u8> {
-    match Scoped::named(command.spec, command.argv()) {
-        Some(Scoped::Save) if command.spec.id == CommandId::BgSave => {
+    match command.spec.coverage_for(command.argv()) {
+        Coverage::Scoped(Scoped::Save) if command.spec.id == CommandId::BgSave => {
             status_of(handle, Ok(ControlRequest::Save(SaveRequest::BgSaveLater))).await
         }
-        Some(Scoped::Save) => status_of(handle, Ok(ControlRequest::Save(SaveRequest::BgRewriteAof))).await,
-        Some(Scoped::ResetStats) => {
+        Coverage::Scoped(Scoped::Save) => {
+            status_of(handle, Ok(ControlRequest::Save(SaveRequest::BgRewriteAof))).await
+        }
+        Coverage::Scoped(Scoped::ResetStats) => {
             each_shard::publish_metrics(handle).await;
             execute_detached(handle, command)
         }
-        Some(Scoped::Log | Scoped::LastSave) => execute_detached(handle, command),
+        Coverage::Scoped(Scoped::Log | Scoped::LastSave) => execute_detached(handle, command),
         _ => error_reply("ERR this command cannot be sent to another node"),
     }
 }

@@ -26,8 +26,8 @@ use carousel_tls::ShardWriter;
 use futures::future::LocalBoxFuture;
 
 use super::batch::{Batch, BatchRelay, Progress};
-use super::bounds::reuse;
 use super::latency::LatencyClock;
+use crate::connection::buffers::reuse;
 use crate::relay::Relay;
 use crate::worker::{ShardHandle, Since};
 
@@ -35,20 +35,20 @@ use crate::worker::{ShardHandle, Since};
 const PIPELINE_REPLY_BYTES: usize = 256;
 
 /// The sending half of a connection.
-pub(crate) struct Outbox {
+pub(in crate::connection) struct Outbox {
     handle: Rc<ShardHandle>,
     client: Arc<Client>,
     /// The relay is made for the first direct or relayed request.
-    pub(crate) relay: RefCell<Option<Box<Relay>>>,
+    pub(super) relay: RefCell<Option<Box<Relay>>>,
     queue: RefCell<Queue>,
     /// Decides which pushes may be written.
-    pub(super) activity: Cell<Activity>,
+    activity: Cell<Activity>,
     /// The execution of requests waits for something that the later steps bring about. No waker tells it, so
     /// [`Self::run_beside`] polls it again after any progress.
-    pub(crate) is_awaited: Cell<bool>,
+    is_awaited: Cell<bool>,
     /// A step has changed something since [`Self::run_beside`] last looked.
     has_progressed: Cell<bool>,
-    pub(crate) latency: LatencyClock,
+    pub(super) latency: LatencyClock,
 }
 
 /// The replies at their stages: in `batches`, then in `ready`, then in `pieces`, and then being written.
@@ -99,7 +99,7 @@ struct Write {
 }
 
 impl Outbox {
-    pub(crate) fn new(handle: Rc<ShardHandle>, client: Arc<Client>) -> Self {
+    pub(super) fn new(handle: Rc<ShardHandle>, client: Arc<Client>) -> Self {
         // Most clients never have more than one batch here.
         let queue = Queue {
             batches: VecDeque::with_capacity(1),
@@ -120,7 +120,7 @@ impl Outbox {
 
     /// Prepares a batch for further requests. The pushes that have come so far will leave with the replies to the earlier ones.
     #[inline]
-    pub(crate) fn begin(&self, batch: &mut Batch) {
+    pub(super) fn begin(&self, batch: &mut Batch) {
         let queue = &mut *self.queue.borrow_mut();
         if batch.out.capacity() == 0 {
             std::mem::swap(batch, &mut queue.spare);
@@ -164,52 +164,69 @@ impl Outbox {
     }
 
     /// Keeps back the replies of the next sealed batch until `hold` has completed.
-    pub(crate) fn hold_next(&self, hold: LocalBoxFuture<'static, ()>) {
+    pub(super) fn hold_next(&self, hold: LocalBoxFuture<'static, ()>) {
         self.queue.borrow_mut().next_hold = Some(hold);
     }
 
     /// Whether no batch is kept back in that way.
-    pub(crate) fn has_no_hold(&self) -> bool {
+    pub(super) fn has_no_hold(&self) -> bool {
         let queue = self.queue.borrow();
         queue.next_hold.is_none() && queue.batches.iter().all(|sealed| sealed.hold.is_none())
     }
 
     /// Whether further requests may execute.
     #[inline]
-    pub(super) fn has_room(&self) -> bool {
+    pub(in crate::connection) fn has_room(&self) -> bool {
         let Queue { batch_bytes, is_writing, has_backlog, is_broken, .. } = *self.queue.borrow();
         batch_bytes < limits::BATCH_REPLY_BYTES_MAX && (!is_writing || has_backlog) || is_broken
     }
 
-    pub(super) fn is_writing(&self) -> bool {
+    pub(in crate::connection) fn is_writing(&self) -> bool {
         self.queue.borrow().is_writing
     }
 
     /// Whether no sealed batch still waits for a commit, a relayed reply or a hold.
-    pub(crate) fn is_settled(&self) -> bool {
+    pub(in crate::connection) fn is_settled(&self) -> bool {
         self.queue.borrow().batches.is_empty()
     }
 
     /// Whether all replies have also been written, as far as that is possible.
-    pub(super) fn is_sent(&self) -> bool {
+    pub(in crate::connection) fn is_sent(&self) -> bool {
         self.is_settled() && (!self.is_writing() || self.queue.borrow().is_broken)
     }
 
     #[inline]
-    pub(crate) fn is_relay_idle(&self) -> bool {
+    pub(in crate::connection) fn is_relay_idle(&self) -> bool {
         self.relay.borrow().as_ref().is_none_or(|relay| relay.sender.is_idle())
     }
 
     /// Sends the relayed requests that may go. Returns whether all of those on keys have been executed.
-    pub(crate) fn flush_and_is_executed(&self) -> bool {
+    pub(in crate::connection) fn flush_and_is_executed(&self) -> bool {
         let mut relay = self.relay.borrow_mut();
         let Some(relay) = relay.as_mut() else { return true };
         relay.flush();
         relay.sender.are_all_executed()
     }
 
+    /// Says what the connection is doing, which decides which pushes may be written.
+    pub(in crate::connection) fn set_activity(&self, activity: Activity) {
+        self.activity.set(activity);
+    }
+
+    /// Ready if `is_met`. Otherwise [`Self::run_beside`] polls the execution of requests again after any progress.
+    #[inline]
+    pub(in crate::connection) fn poll_until(&self, is_met: bool) -> Poll<()> {
+        self.is_awaited.set(!is_met);
+        if is_met { Poll::Ready(()) } else { Poll::Pending }
+    }
+
+    /// Takes the time since `since_ns` out of the latency of the connection's requests.
+    pub(in crate::connection) fn exclude_from_latency(&self, since_ns: u64) {
+        self.latency.exclude(&self.handle, since_ns);
+    }
+
     /// Lets replies pile up until the client has read them all.
-    pub(super) fn allow_backlog(&self) {
+    pub(in crate::connection) fn allow_backlog(&self) {
         self.queue.borrow_mut().has_backlog = true;
     }
 
@@ -217,7 +234,7 @@ impl Outbox {
     ///
     /// Each step registers the task's waker with whatever it awaits from outside. But no waker tells one step of another's progress. So
     /// the steps are repeated until a whole round has changed nothing that another step waits for.
-    pub(super) fn run_beside(
+    pub(in crate::connection) fn run_beside(
         &self,
         mut execution: Pin<&mut impl Future<Output = ()>>,
         mut writes: Pin<&mut impl Future>,
@@ -405,7 +422,7 @@ impl Outbox {
     }
 
     /// Writes replies, and between them pushes, for ever.
-    pub(super) async fn write_to(&self, writer: &mut ShardWriter) {
+    pub(in crate::connection) async fn write_to(&self, writer: &mut ShardWriter) {
         let Self { handle, client, .. } = self;
         loop {
             let mut has_just_written = true;

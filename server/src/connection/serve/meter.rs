@@ -27,7 +27,7 @@ pub(super) struct Slow {
 
 /// The requests that are timed next.
 pub(super) struct Meter {
-    pub(crate) settings: TimingSettings,
+    pub(super) settings: TimingSettings,
     /// When the previous measurement ended, on the shard's clock.
     since_ns: u64,
     /// Window index of the first untimed request.
@@ -64,7 +64,7 @@ impl Default for Meter {
 impl Meter {
     /// A batch begins.
     #[inline]
-    pub(crate) fn begin(&mut self, now_ns: u64, settings: TimingSettings) {
+    pub(super) fn begin(&mut self, now_ns: u64, settings: TimingSettings) {
         self.settings = settings;
         self.since_ns = now_ns;
         self.used = 0;
@@ -102,7 +102,7 @@ impl Meter {
     }
 
     /// Starts a new measurement with this request. Returns whether it is timed individually.
-    pub(crate) fn start(&mut self, spec: &'static CommandSpec, entry: EntryId) -> bool {
+    pub(super) fn start(&mut self, spec: &'static CommandSpec, entry: EntryId) -> bool {
         let is_together = self.settings.is_together(spec);
         self.push(entry);
         self.joined = if is_together { spec.entry().index() as u16 } else { NOTHING };
@@ -134,7 +134,7 @@ impl Meter {
 
     /// Whether there is nothing to time.
     #[inline]
-    pub(crate) fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.used == 0
     }
 

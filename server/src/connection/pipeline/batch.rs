@@ -7,21 +7,21 @@ use carousel_protocol::ShardId;
 use carousel_relay::RequestId;
 use carousel_shard::CommitWait;
 
-use super::bounds::reuse;
+use crate::connection::buffers::reuse;
 use crate::relay::Relay;
 use crate::worker::{Released, Since};
 
 /// The replies to requests that were executed without a pause, in request order.
 #[derive(Default)]
-pub(crate) struct Batch {
+pub(super) struct Batch {
     /// Reply bytes, except those of relayed requests.
-    pub(crate) out: Vec<u8>,
+    pub(super) out: Vec<u8>,
     /// What the replies still wait for, in their order.
     pending: VecDeque<Pending>,
     /// So many bytes of `out` have been passed on.
     done: usize,
     /// Roughly the memory that the requests take until their commits, in records or in the relay.
-    pub(crate) request_bytes: usize,
+    pub(super) request_bytes: usize,
     /// The number of requests that the batch answers.
     pub(super) requests: u64,
 }
@@ -64,7 +64,7 @@ pub(super) struct BatchRelay<'a> {
 
 /// A position between two replies.
 #[derive(Clone, Copy)]
-pub(super) struct Mark {
+pub(in crate::connection) struct Mark {
     out: usize,
     pending: usize,
 }
@@ -89,7 +89,7 @@ impl Batch {
 
     /// Leaves a place for the reply to a relayed request.
     #[inline]
-    pub(crate) fn add_relayed(&mut self, id: RequestId) {
+    pub(super) fn add_relayed(&mut self, id: RequestId) {
         self.add(Awaited::Relayed { id, is_muted: false }, self.out.len());
     }
 
@@ -123,7 +123,7 @@ impl Batch {
 
     /// What the batch counts towards the bound of its connection.
     #[inline]
-    pub(crate) fn bytes(&self) -> usize {
+    pub(super) fn bytes(&self) -> usize {
         self.out.len() + self.request_bytes + self.pending.len() * size_of::<Pending>()
     }
 

@@ -5,25 +5,22 @@ use std::cell::Cell;
 
 use carousel_commands::Now;
 use carousel_protocol::SlotId;
-use carousel_protocol::command_table::CommandSpec;
-use carousel_protocol::resp::Argv;
-use carousel_relay::{Backlog, Description, Options, Patience};
+use carousel_relay::{Backlog, Patience};
 use carousel_shard::Refusal;
-use carousel_shard::command::{Caller, OwnedCommand};
 
-use super::input::Input;
-use super::outbox::Outbox;
-use super::request::{Begun, Flow};
-use super::serve::Connection;
+use super::{Outbox, Pipeline};
+use crate::connection::flow::{Begun, Flow};
+use crate::connection::local;
+use crate::connection::requester::Requester;
 use crate::execute::command::may_visit;
-use crate::plan::OneShard;
+use crate::plan::{Incoming, OneShard};
 
 /// Keeps a pipeline's order between strong reads at a copy and requests at the primary.
 ///
 /// One probe of the primary serves all reads that had arrived by then. But a read that follows a relayed request must also see what
 /// that has written or seen, and so needs a later probe.
 #[derive(Default)]
-pub(crate) struct CopyReads {
+pub(super) struct CopyReads {
     /// When the first read after the last relayed request was free to run.
     resumed_ns: Cell<Option<u64>>,
     patience: Cell<Patience>,
@@ -40,13 +37,13 @@ enum Attempt {
 impl CopyReads {
     /// Records that a request goes to a primary.
     #[inline]
-    pub(crate) fn interrupt(&self) {
+    pub(super) fn interrupt(&self) {
         self.resumed_ns.set(None);
     }
 
     /// Records that a write is relayed.
     #[inline]
-    pub(crate) fn note_write(&self) {
+    pub(super) fn note_write(&self) {
         self.with_patience(Patience::note_write);
     }
 
@@ -70,66 +67,70 @@ impl CopyReads {
     }
 }
 
-impl Connection {
-    /// Executes a read on this node's copy, or parks it. `None` if it is to be relayed to the primary.
-    pub(crate) fn read_at_copy(
+/// Whether a read that the copy has refused goes to the primary. Only the replica port shows errors of a copy.
+pub(in crate::connection) fn relays_after(requester: &Requester, refusal: &Refusal) -> bool {
+    let kind = requester.kind();
+    kind.reads_copies() && (refusal.is_transient() || !kind.is_replica())
+}
+
+impl Pipeline {
+    /// Executes a read on this node's copy, or parks it. If the copy cannot answer, the relay gets it.
+    pub(in crate::connection) fn read_copy(
         &mut self,
+        requester: &Requester,
         now: Now,
+        request: &Incoming<'_>,
         slot: SlotId,
-        spec: &'static CommandSpec,
-        argv: Argv<'_>,
-    ) -> Option<Flow> {
-        if self.has_committed_all() {
+    ) -> Flow {
+        let handle = &requester.handle;
+        if self.has_committed_all(requester) {
             self.copy_reads.resume(now);
         }
-        match self.run_on(now, OneShard::slot(self.handle.owner(slot), slot), spec, argv) {
+        match local::on_shard(requester, self, now, request, OneShard::slot(handle.owner(slot), slot)) {
             // The deadline is checked here, so that it ends in a relayed read and not in an error.
-            Err(refusal) if self.may_wait(&refusal) => Some(Err(Refusal::Locked)),
-            Err(refusal) if self.relays_after(&refusal) => {
-                self.parked_since = None;
-                None
-            }
-            flow => Some(flow),
+            Err(refusal) if self.may_park(handle, &refusal) => Err(Refusal::Locked),
+            Err(refusal) if relays_after(requester, &refusal) => self.relay_to_slot(requester, request, slot),
+            flow => flow,
         }
     }
 
+    /// Executes a read on this node's copy, if that has a read lease and nothing holds the read up. Otherwise the relay gets it.
     #[inline]
-    pub(super) fn read_locally_or_relay(
+    pub(in crate::connection) fn read_under_lease(
         &mut self,
+        requester: &Requester,
         now: Now,
+        request: &Incoming<'_>,
         slot: SlotId,
-        spec: &'static CommandSpec,
-        argv: Argv<'_>,
-    ) -> Begun {
-        match self.read_under_lease(now, slot, spec, argv) {
-            Attempt::Waits => Begun::Behind(Outbox::is_relay_idle),
+    ) -> Flow {
+        match self.try_under_lease(requester, now, request, slot) {
+            Attempt::Waits => Ok(Begun::Behind(Outbox::is_relay_idle)),
             Attempt::Answered => {
                 self.copy_reads.with_patience(Patience::note_read);
-                Begun::Replied
+                Ok(Begun::Replied)
             }
             Attempt::Relayed => {
                 self.copy_reads.with_patience(Patience::note_read);
-                self.relay_in_batch(Description::on_slot(slot, spec), spec, argv, None);
-                Begun::PassedOn
+                self.relay_to_slot(requester, request, slot)
             }
         }
     }
 
-    /// Executes a read on this node's copy, if that has a read lease and nothing holds the read up.
     #[inline]
-    fn read_under_lease(
+    fn try_under_lease(
         &mut self,
+        requester: &Requester,
         now: Now,
+        request: &Incoming<'_>,
         slot: SlotId,
-        spec: &'static CommandSpec,
-        argv: Argv<'_>,
     ) -> Attempt {
-        let request = Caller { database: self.database, ..self.caller() }.request(spec, slot, argv);
-        let handle = &self.handle;
+        let request = requester.routed_caller().request(request.spec, slot, request.argv);
+        let handle = &requester.handle;
         let is_free =
             self.outbox.relay.borrow_mut().as_mut().is_none_or(|relay| relay.sender.may_overtake(slot));
-        let shard =
-            (is_free || self.would_wait(now, slot)).then(|| handle.try_enter(handle.owner(slot))).flatten();
+        let shard = (is_free || self.would_wait(requester, now, slot))
+            .then(|| handle.try_enter(handle.owner(slot)))
+            .flatten();
         let Some(mut shard) = shard.filter(|shard| shard.is_own() || may_visit(shard, request.command()))
         else {
             handle.metrics.untried_reads.add(1);
@@ -154,28 +155,10 @@ impl Connection {
 
     /// Whether a read behind an open request on its slot waits, given a lease. Outside the home of a database, the next read is
     /// likely to be free again.
-    fn would_wait(&self, now: Now, slot: SlotId) -> bool {
+    fn would_wait(&self, requester: &Requester, now: Now, slot: SlotId) -> bool {
         let backlog =
-            Backlog { bytes: self.input_bytes, since_ns: self.input_since_ns.unwrap_or(now.mono_ns) };
-        self.database.lasting_home() == Some(slot)
+            Backlog { bytes: self.read.input_bytes, since_ns: self.read.since_ns.unwrap_or(now.mono_ns) };
+        requester.database().lasting_home() == Some(slot)
             && self.copy_reads.with_patience(|patience| patience.waits(now.mono_ns, backlog))
-    }
-
-    /// Whether a read that the copy has refused goes to the primary. Only the replica port shows errors of a copy.
-    pub(super) fn relays_after(&self, refusal: &Refusal) -> bool {
-        self.session.kind().reads_copies() && (refusal.is_transient() || !self.session.kind().is_replica())
-    }
-
-    /// Relays a read that this node's copy has refused on another thread.
-    pub(super) async fn read_at_primary(
-        &self,
-        command: &OwnedCommand,
-        slot: SlotId,
-        input: &mut Input,
-    ) -> Vec<u8> {
-        let options = Options { is_part: true, ..Options::default() };
-        let description = Description::on_slot(slot, command.spec);
-        let id = self.relay(description, command.spec, command.argv(), Some(options));
-        self.relayed_reply(id, input).await.reply
     }
 }

@@ -10,7 +10,7 @@ use carousel_protocol::{Database, SlotId};
 use carousel_settings::{Renames, Resolved};
 use carousel_shard::command::OwnedCommand;
 
-use super::bounds::reuse;
+use crate::connection::buffers::reuse;
 use crate::plan::first_slot;
 use crate::worker::ShardHandle;
 
@@ -35,11 +35,11 @@ pub(super) struct Ahead {
     /// Where in the input it starts.
     start: usize,
     /// Where the next one starts.
-    pub(crate) end: usize,
+    pub(super) end: usize,
     /// Its row of the command table.
-    pub(crate) spec: Option<&'static CommandSpec>,
+    pub(super) spec: Option<&'static CommandSpec>,
     /// The slot of its first key.
-    pub(crate) slot: Option<SlotId>,
+    pub(super) slot: Option<SlotId>,
     source: Source,
 }
 
@@ -55,7 +55,7 @@ enum Source {
 
 impl Ahead {
     /// Its length.
-    pub(crate) fn bytes(&self) -> usize {
+    pub(super) fn bytes(&self) -> usize {
         self.end - self.start
     }
 }
@@ -151,14 +151,14 @@ impl Window {
 
     /// Discards the executed requests, and keeps the partly parsed one.
     #[inline]
-    pub(crate) fn end(&mut self) {
+    pub(super) fn end(&mut self) {
         self.args[..self.requests.len()].iter_mut().for_each(reuse);
         self.requests.clear();
         self.translated.clear();
     }
 
     /// The arguments of the partly parsed request.
-    pub(crate) fn begun(&mut self) -> &mut Vec<ArgRange> {
+    pub(super) fn begun(&mut self) -> &mut Vec<ArgRange> {
         &mut self.args[self.begun]
     }
 
@@ -169,7 +169,7 @@ impl Window {
     }
 
     /// Number of requests.
-    pub(crate) fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         self.requests.len()
     }
 
@@ -181,7 +181,7 @@ impl Window {
 
     /// Request `n` and its arguments.
     #[inline]
-    pub(crate) fn get<'a>(
+    pub(super) fn get<'a>(
         &'a self,
         parser: &'a RequestParser,
         input: &'a [u8],

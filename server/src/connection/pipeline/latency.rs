@@ -10,7 +10,7 @@ const STALLED_WRITE_NS: u64 = 20_000_000;
 /// A clock that stands still while the client waits by its own choice: it is blocked, or does not read its replies. Such a wait then
 /// counts neither for the request that causes it, nor for those behind it in a pipeline.
 #[derive(Default)]
-pub(crate) struct LatencyClock {
+pub(super) struct LatencyClock {
     excluded_ns: Cell<u64>,
 }
 
@@ -22,7 +22,7 @@ impl LatencyClock {
     }
 
     /// Leaves out the time from `since_ns`, monotonic, until now.
-    pub(crate) fn exclude(&self, handle: &ShardHandle, since_ns: u64) {
+    pub(super) fn exclude(&self, handle: &ShardHandle, since_ns: u64) {
         let waited_ns = handle.recent_ns().saturating_sub(since_ns);
         self.excluded_ns.update(|before_ns| before_ns + waited_ns);
     }

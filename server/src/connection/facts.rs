@@ -9,7 +9,7 @@ use carousel_shard::Redirection;
 use super::pipeline::Pipeline;
 use super::requester::Requester;
 use super::transaction::Multi;
-use crate::execute::script::Program;
+use crate::execute::script::{Program, may_write_by_flags};
 use crate::plan::{Facts, Incoming, Limits, Primary, ScriptAccess};
 
 /// The parts of a connection that the plan of its next request depends on.
@@ -154,7 +154,18 @@ impl Facts for Circumstances<'_> {
     }
 
     fn access_of(&self, script: &Incoming<'_>) -> ScriptAccess {
-        match Program::find(&self.requester.handle, script.spec, script.argv) {
+        let handle = &self.requester.handle;
+        let Incoming { spec, argv, .. } = *script;
+        // Finding a program caches the source of an `EVAL`, and other clients must not see that before the node admits it.
+        if handle.is_paused(handle.now()) || handle.is_node_loading() || handle.node.scripts.running.is_busy()
+        {
+            return if may_write_by_flags(handle, spec, argv) {
+                ScriptAccess::Writes
+            } else {
+                ScriptAccess::Reads
+            };
+        }
+        match Program::find(handle, spec, argv) {
             Ok(program) if program.is_read_only => ScriptAccess::Reads,
             Ok(_) => ScriptAccess::Writes,
             Err(_) => ScriptAccess::Unknown,

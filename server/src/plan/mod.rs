@@ -1,6 +1,6 @@
 //! The planner: decides whether a request may run, what it must wait for, and which code executes it.
 //!
-//! [`Planner::plan`] is a pure function of the request, the kind of its client and some [`Facts`]. Its [`Plan`] is final. An executor may
+//! [`Planner::plan`] depends only on the request, the kind of its client and some [`Facts`]. Its [`Plan`] is final. An executor may
 //! still be refused by a shard, and then takes its one fallback. A request that has had to wait gets a new plan.
 //!
 //! | module | job |

@@ -177,6 +177,21 @@ def test_a_script_that_is_loaded_late_cannot_write(nodes):
         assert client.pipeline(*multi(["SCRIPT", "LOAD", script], call))[-1][1] == READ_ONLY
 
 
+def test_a_paused_script_is_not_cached_before_it_runs(nodes):
+    script = "return 'paused'"
+    digest = hashlib.sha1(script.encode()).hexdigest()
+    port = nodes[0].replica_port
+    with Client(port) as operator, Client(port) as client:
+        assert operator.call("CLIENT", "PAUSE", 60_000, "WRITE") == "OK"
+        try:
+            client.send(["EVAL", script, 0])
+            eventually("the script waits", lambda: "blocked_clients:1" in operator.call("INFO", "clients"))
+            assert operator.call("SCRIPT", "EXISTS", digest) == [0]
+        finally:
+            operator.call("CLIENT", "UNPAUSE")
+        assert client.reply() == READ_ONLY
+
+
 def test_strong_reads_keep_their_order(nodes):
     key = tags_at(nodes[1])[0]
     for node in nodes:

@@ -71,7 +71,7 @@ pub(crate) fn cache(handle: &ShardHandle, source: &[u8]) {
     let _ = SCRIPTS.with_borrow_mut(|scripts| scripts.by_source(&handle.node.scripts, source));
 }
 
-/// As [`may_write`], but false for a script or a function that has the flag `no-writes`.
+/// As [`CommandSpec::may_write`], but false for a script or a function that has the flag `no-writes`.
 ///
 /// It adds no script to the cache: the command may have to wait for others, which must not find its script yet.
 pub(crate) fn may_write_by_flags(handle: &ShardHandle, spec: &CommandSpec, argv: Argv<'_>) -> bool {

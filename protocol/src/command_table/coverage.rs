@@ -17,9 +17,9 @@ pub enum Coverage {
     Subscription,
     /// Once it turns tracking on, the client's node must hear of the changes on other nodes.
     Tracking,
-    /// It shows or changes which node has a slot, and one server has no slots.
+    /// The command shows or changes which node has a slot, and one server has no slots.
     SlotMap,
-    /// It is refused.
+    /// The command is refused.
     Unavailable,
 }
 

@@ -183,12 +183,12 @@ impl Apart {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Listing {
     All,
-    /// Those that this node leads or has just given up: see [`carousel_node::scans`].
+    /// The slots that this node leads or has just given up: see [`carousel_node::scans`].
     Scanned,
-    /// Those of the primary with which `CLUSTER SLOTS` lists this node first. A cluster client asks one replica per primary, and expects
+    /// The slots of the primary with which `CLUSTER SLOTS` lists this node first. A cluster client asks one replica per primary, and expects
     /// that primary's keys.
     OfOwnPrimary,
-    /// Those of all primaries with which it is listed. Unlike `KEYS` and `DBSIZE`, a scan may repeat keys.
+    /// The slots of all primaries with which `CLUSTER SLOTS` lists this node. Unlike `KEYS` and `DBSIZE`, a scan may repeat keys.
     OfCopiedPrimaries,
 }
 

@@ -22,7 +22,7 @@ const DEBUG_IN_EXEC: &str =
 /// Where a command of a relayed `EXEC` gets its reply.
 #[derive(Debug)]
 pub(crate) enum QueuedPlan {
-    /// It gets this error, and the others run.
+    /// The command gets this error, and the others run.
     Refuse(Cow<'static, str>),
     /// In the transaction, at the primaries.
     OnKeys,

@@ -169,7 +169,8 @@ impl Connection {
         let command = CommandRef { spec, argv, database: self.requester.session.database };
         match ended {
             Ended::Replied { is_shown, spent_ns } => {
-                let (handle, observer) = (&self.requester.handle, &self.requester.observer);
+                let handle = &self.requester.handle;
+                let observer = &self.requester.observer;
                 if !is_shown {
                     observer.show(handle, command, false);
                 }

@@ -56,7 +56,7 @@ enum Part {
     OnKeys(Option<OwnedCommand>, Option<String>),
     /// Afterwards.
     Later(OwnedCommand, Apart),
-    /// It has run, and has this reply.
+    /// The command has run, and has this reply.
     Known(OwnedCommand, Vec<u8>),
 }
 

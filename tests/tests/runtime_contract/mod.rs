@@ -3,6 +3,7 @@
 //! The tests of a runtime that the machine does not allow are skipped. glommio is there with the cargo feature of its name:
 //! `cargo test -p carousel-tests --features glommio runtime_contract::glommio`.
 
+mod alarms;
 mod mailbox;
 mod readiness;
 mod streams;
@@ -121,6 +122,9 @@ contract! {
         an_adopted_socket_may_be_non_blocking_and_gets_no_delay
         connect_reaches_a_listener
         connect_to_nobody_is_refused;
+    alarms:
+        an_alarm_rings_once_at_its_last_time_and_never_early
+        a_doorbell_wakes_its_task_after_each_ring;
     readiness:
         a_descriptor_is_reported_for_as_long_as_it_has_input
         a_descriptor_that_stays_ready_starves_no_task;

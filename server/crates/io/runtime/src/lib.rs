@@ -18,11 +18,13 @@
 //!   having been woken. Work whose order matters belongs in a spawned task.
 
 pub mod affinity;
+mod alarm;
 pub mod cadence;
 pub mod cgroup;
 mod choice;
 pub mod clock;
 pub mod current;
+mod doorbell;
 pub mod epoll;
 #[cfg(feature = "glommio")]
 pub mod glommio;
@@ -46,7 +48,9 @@ use std::os::fd::AsFd;
 use std::time::Duration;
 
 pub use affinity::{CpuId, Pinning, default_shards};
+pub use alarm::Alarm;
 pub use choice::{RuntimeChoice, SelectError, Selected};
+pub use doorbell::Doorbell;
 pub use kind::RuntimeKind;
 pub use local_notify::LocalNotify;
 pub use readiness::Readiness;

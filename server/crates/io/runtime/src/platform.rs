@@ -6,13 +6,15 @@ pub(crate) use system::*;
 mod system {
     use std::ffi::c_int;
     use std::io;
-    use std::os::fd::BorrowedFd;
+    use std::os::fd::{BorrowedFd, OwnedFd};
     use std::time::Duration;
 
-    use rustix::event::{PollFd, PollFlags, Timespec, poll};
+    use rustix::event::{EventfdFlags, PollFd, PollFlags, Timespec, eventfd, poll};
     use rustix::ioctl::{Getter, ioctl};
     use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
-    use rustix::time::ClockId;
+    use rustix::time::{
+        ClockId, Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, timerfd_create, timerfd_settime,
+    };
 
     pub const CLOCK_SINCE_BOOT: ClockId = ClockId::Boottime;
     pub const CAN_BIND: bool = true;
@@ -37,6 +39,22 @@ mod system {
         Some(Duration::from_nanos(figures.split(' ').nth(1)?.parse().ok()?))
     }
 
+    pub fn new_counter() -> io::Result<OwnedFd> {
+        Ok(eventfd(0, EventfdFlags::CLOEXEC)?)
+    }
+
+    pub fn new_timer() -> io::Result<OwnedFd> {
+        Ok(timerfd_create(TimerfdClockId::Boottime, TimerfdFlags::CLOEXEC)?)
+    }
+
+    /// Sets a timer to a time since the boot, or stops it.
+    pub fn set_timer(timer: &OwnedFd, due_ns: Option<u64>) {
+        let due = Duration::from_nanos(due_ns.unwrap_or(0));
+        let it_value = Timespec { tv_sec: due.as_secs() as _, tv_nsec: due.subsec_nanos() as _ };
+        let setting = Itimerspec { it_interval: Timespec::default(), it_value };
+        timerfd_settime(timer, TimerfdTimerFlags::ABSTIME, &setting).expect("the time is valid");
+    }
+
     pub fn unsent_bytes(socket: BorrowedFd<'_>) -> usize {
         // SAFETY: the kernel answers this with an int.
         unsafe { ioctl(socket, Getter::<SIOCOUTQ, c_int>::new()) }.map_or(0, |bytes| bytes.max(0) as usize)
@@ -52,7 +70,7 @@ mod system {
 #[cfg(any(not(target_os = "linux"), feature = "portable"))]
 mod system {
     use std::io;
-    use std::os::fd::BorrowedFd;
+    use std::os::fd::{BorrowedFd, OwnedFd};
     use std::time::Duration;
 
     use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -75,6 +93,16 @@ mod system {
     pub fn waited_for_processor() -> Option<Duration> {
         None
     }
+
+    pub fn new_counter() -> io::Result<OwnedFd> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    pub fn new_timer() -> io::Result<OwnedFd> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    pub fn set_timer(_timer: &OwnedFd, _due_ns: Option<u64>) {}
 
     pub fn unsent_bytes(_: BorrowedFd<'_>) -> usize {
         0

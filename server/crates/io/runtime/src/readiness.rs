@@ -10,7 +10,7 @@ use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
 use crate::Runtime as _;
-use crate::epoll::Epoll;
+use crate::epoll::{Epoll, watch_input};
 use crate::kind::{RuntimeKind, kind};
 use crate::uring::PollFd;
 
@@ -29,10 +29,7 @@ impl Readiness {
     pub fn new(descriptor: Arc<OwnedFd>) -> io::Result<Self> {
         Ok(Self(match kind() {
             RuntimeKind::Uring => Source::Uring(PollFd::new(descriptor)?),
-            RuntimeKind::Epoll => {
-                // SAFETY: the value owns its descriptor, and is never replaced.
-                Source::Epoll(unsafe { AsyncFd::register_with_interest(descriptor, Interest::READABLE) }?)
-            }
+            RuntimeKind::Epoll => Source::Epoll(watch_input(descriptor)?),
             #[cfg(feature = "glommio")]
             RuntimeKind::Glommio => Source::Glommio(descriptor),
         }))

@@ -21,7 +21,7 @@ enum Turn {
     Since(u64),
 }
 
-/// How often the thread's processor time is read, at most: that is a system call.
+/// The thread's processor time is read after turns of this length together, because reading it is a system call.
 const READ_PROCESSOR_TIME_EVERY_NS: u64 = 500_000;
 
 // All times are nanoseconds.
@@ -32,7 +32,7 @@ thread_local! {
     static LONGEST: Cell<u64> = const { Cell::new(0) };
     /// The most processor time that a turn took.
     static BUSIEST: Cell<u64> = const { Cell::new(0) };
-    /// When this thread's processor time was read last, and what it was.
+    /// The time of all turns when this thread's processor time was read last, and what that was.
     static PROCESSOR_TIME: Cell<(u64, u64)> = const { Cell::new((0, 0)) };
     static AT_END: RefCell<Option<Box<dyn Fn()>>> = const { RefCell::new(None) };
     /// How many there were, and how long they took together.
@@ -90,21 +90,21 @@ pub(super) fn ended() {
         let (count, sum_ns) = ALL.get();
         ALL.set((count + 1, sum_ns + took_ns));
         LONGEST.set(LONGEST.get().max(took_ns));
-        charge(now_ns, took_ns);
+        charge(sum_ns + took_ns, took_ns);
     }
 }
 
-/// Charges a turn that ends now, and took so long, with the processor time since that was last read. That may be too much by as much as is read
-/// at a time, and is never too little.
+/// Charges the last turn with the processor time since that was last read. `sum_ns` is the time of all turns so far. The charge includes
+/// the short turns since that reading, so it may be too high, and is never too low.
 #[inline]
-fn charge(now_ns: u64, took_ns: u64) {
+fn charge(sum_ns: u64, took_ns: u64) {
     let (read_ns, before_ns) = PROCESSOR_TIME.get();
-    if now_ns.saturating_sub(read_ns) < READ_PROCESSOR_TIME_EVERY_NS {
+    if sum_ns - read_ns < READ_PROCESSOR_TIME_EVERY_NS {
         return;
     }
     let used = clock_gettime(ClockId::ThreadCPUTime);
     let used_ns = used.tv_sec as u64 * 1_000_000_000 + used.tv_nsec as u64;
-    PROCESSOR_TIME.set((now_ns, used_ns));
+    PROCESSOR_TIME.set((sum_ns, used_ns));
     BUSIEST.set(BUSIEST.get().max(took_ns.min(used_ns.saturating_sub(before_ns))));
 }
 

@@ -5,6 +5,7 @@
 use std::convert::Infallible;
 use std::io;
 use std::marker::PhantomData;
+use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
 
 use crate::RunOptions;
 use crate::epoll::{Epoll, EpollReader};
@@ -42,6 +43,22 @@ impl<T> PollFd<T> {
 
     pub(crate) async fn read_ready(&self) -> io::Result<()> {
         match self.0 {}
+    }
+}
+
+pub(crate) struct Counter(OwnedFd);
+
+impl Counter {
+    pub(crate) fn new(descriptor: OwnedFd) -> Self {
+        Self(descriptor)
+    }
+
+    pub(crate) async fn take(&self) -> io::Result<()> {
+        Err(unsupported())
+    }
+
+    pub(crate) fn as_fd(&self) -> BorrowedFd<'_> {
+        self.0.as_fd()
     }
 }
 

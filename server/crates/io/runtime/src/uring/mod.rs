@@ -1,5 +1,6 @@
 //! The event loop on io_uring, with compio's driver, timers and sockets.
 
+mod counter;
 mod flow;
 mod reader;
 mod tasks;
@@ -23,6 +24,7 @@ use compio::runtime::RuntimeBuilder;
 use rustix::io::Errno;
 
 pub(crate) use compio::runtime::fd::PollFd;
+pub(crate) use counter::Counter;
 pub use reader::UringReader;
 pub use writer::UringWriter;
 

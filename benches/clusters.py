@@ -5,6 +5,7 @@ CAROUSEL_BENCH_PORTS=FIRST-LAST sets the ports that they may use.
 
 import ctypes
 import json
+import math
 import os
 import random
 import shlex
@@ -52,6 +53,7 @@ class Setup:
     carousel_dir: Path
     valkey_dir: Path = Path()
     carousel_settings: Sequence[object] = ()
+    valkey_settings: Sequence[object] = ()
     #: What relays add to a round trip between nodes.
     delay_ms: float = 0
 
@@ -193,12 +195,28 @@ class Node:
     def processor_s(self) -> float:
         return processor_s(self.process.pid)
 
+    def wakeups(self) -> int:
+        """How often its threads have got a processor."""
+        count = 0
+        for figures in Path(f"/proc/{self.process.pid}/task").glob("*/schedstat"):
+            # The thread may have ended.
+            with suppress(OSError):
+                count += int(figures.read_text().split()[2])
+        return count
+
     def resident_bytes(self, field: str = "VmRSS") -> int:
         return int(Path(f"/proc/{self.process.pid}/status").read_text().split(f"{field}:")[1].split()[0]) * 1024
 
     def resident_mib(self) -> float:
         """The process' own memory, without mapped files."""
         return self.resident_bytes("RssAnon") / 2**20
+
+
+def device_requests(nodes: Sequence[Node]) -> float:
+    """The writes and flushes so far of the devices that have these nodes' directories. NaN if one is on no device."""
+    devices = {Path(node.setting("dir")).stat().st_dev for node in nodes}
+    files = [Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/stat") for device in devices]
+    return sum(int(file.read_text().split()[4]) if file.exists() else math.nan for file in files)
 
 
 def start(stack: ExitStack, program: Sequence[object], under: Sequence[str] = (), disk: Disk = scratch) -> Node:
@@ -248,8 +266,8 @@ def delayed_peer_port(stack: ExitStack, delay_ms: float) -> list[object]:
 class Cluster(ABC):
     """Three copies of every slot. `running` creates and stops one."""
 
-    def __init__(self, setup: Setup, stack: ExitStack) -> None:
-        self.setup, self.stack = setup, stack
+    def __init__(self, setup: Setup, stack: ExitStack, disk: Disk = scratch) -> None:
+        self.setup, self.stack, self.disk = setup, stack, disk
         self.directory = scratch(stack)
         self.nodes: list[Node] = []
 
@@ -266,7 +284,7 @@ class Cluster(ABC):
         """Returns when the new primary has its share of the slots, and they have their copies."""
 
     def start(self, program: Path, *settings: object) -> Node:
-        self.nodes.append(start(self.stack, [program, *settings]))
+        self.nodes.append(start(self.stack, [program, *settings], disk=self.disk))
         return self.nodes[-1]
 
     def kill(self, node: Node) -> None:
@@ -337,7 +355,7 @@ class Valkey(Cluster):
 
     def start_node(self) -> Node:
         settings = ["--cluster-enabled", "yes", "--cluster-port", free_port(), "--repl-diskless-sync-delay", 0]
-        node = self.start(self.setup.valkey_dir / "valkey-server", *settings)
+        node = self.start(self.setup.valkey_dir / "valkey-server", *settings, *self.setup.valkey_settings)
         if self.setup.delay_ms:
             # Replicas connect to the client port that their primary announces.
             start_relay(self.stack, relay_port := free_port(), node.port, self.setup.delay_ms)
@@ -388,9 +406,9 @@ Kind = TypeVar("Kind", bound=Cluster)
 
 
 @contextmanager
-def running(kind: type[Kind], setup: Setup, primaries: int = 3) -> Iterator[Kind]:
+def running(kind: type[Kind], setup: Setup, primaries: int = 3, disk: Disk = scratch) -> Iterator[Kind]:
     """A cluster whose processes and files are gone after the block."""
     with ExitStack() as stack:
-        cluster = kind(setup, stack)
+        cluster = kind(setup, stack, disk)
         cluster.create(primaries)
         yield cluster

@@ -38,6 +38,8 @@ pub enum Event {
     SyncTick(At),
     /// A held or parked request may be overdue.
     Deadline(At),
+    /// A shard's lazy frames are due, if this is still their deadline on its clock.
+    LazyFrames(At, u64),
     /// A shard dials another.
     Dial { at: At, peer: PeerIndex, to: NodeId, shard: ShardId },
     /// A hello arrives.

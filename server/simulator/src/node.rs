@@ -29,6 +29,8 @@ pub struct Seat {
     pub core: Shard,
     /// Its turn is to be ended.
     pub touched: bool,
+    /// The deadline of its lazy frames.
+    pub lazy_due_ns: Option<u64>,
     pub can_send_bulk: bool,
     pub can_grant: bool,
     /// Connections to shards that follow.
@@ -227,6 +229,7 @@ impl World {
             id,
             core,
             touched: false,
+            lazy_due_ns: None,
             can_send_bulk: false,
             can_grant: false,
             links_out: BTreeMap::new(),
@@ -343,6 +346,7 @@ impl World {
             .into_iter()
             .filter_map(|(peer, bytes)| seat.links_out.get(&peer).map(|conn| (*conn, bytes)))
             .collect();
+        self.watch_lazy_frames(at);
         let crash = self.nodes[at.node].crash_in_turn.filter(|_| !output.log.is_empty());
         for (peer, to, shard) in output.dial {
             let soon = self.rng.between(10 * US, MS);
@@ -412,6 +416,29 @@ impl World {
         }
         self.watch_move(at);
         self.check_seat(at);
+    }
+
+    /// As `worker::lazy_frames`.
+    fn watch_lazy_frames(&mut self, at: At) {
+        let now_ns = self.clock(at.node).mono_ns;
+        let seat = self.live_seat(at.node, at.seat);
+        if !seat.core.primary.is_batching() {
+            return;
+        }
+        let due_ns = seat.core.peers().lazy_deadline_ns(now_ns);
+        let before = std::mem::replace(&mut seat.lazy_due_ns, due_ns);
+        if let Some(due_ns) = due_ns.filter(|_| due_ns != before) {
+            self.after(due_ns.saturating_sub(now_ns), Event::LazyFrames(at, due_ns));
+        }
+    }
+
+    /// Releases a shard's lazy frames, unless their deadline has changed.
+    pub fn release_lazy_frames(&mut self, at: At, due_ns: u64) {
+        let Some(seat) = self.seat(at.node, at.life, at.seat) else { return };
+        if seat.lazy_due_ns.take_if(|current| *current == due_ns).is_some() {
+            seat.core.primary.release_lazy();
+            self.touch(at);
+        }
     }
 
     /// Begins an fdatasync, unless one is under way.

@@ -134,6 +134,7 @@ impl Plant {
                 | Bug::SmallWriteOvertakesLarge
                 | Bug::JournalOutlivesReplay
                 | Bug::JournalNotReplayed
+                | Bug::LazyRecordCounts
                 | Bug::LongLease
                 | Bug::UncommittedRead
                 | Bug::ReadPastRemoval

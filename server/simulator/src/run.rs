@@ -222,6 +222,7 @@ impl World {
             | Event::Tick(at)
             | Event::SyncTick(at)
             | Event::Deadline(at)
+            | Event::LazyFrames(at, _)
             | Event::Dial { at, .. }
             | Event::Map { at, .. } => Some(at.node),
             Event::Open(conn) => self.node_at(*conn, super::links::Side::Acceptor),
@@ -270,6 +271,7 @@ impl World {
             Event::Tick(at) => self.tick(at),
             Event::SyncTick(at) => self.sync_tick(at),
             Event::Deadline(at) => self.wake_waiting(at),
+            Event::LazyFrames(at, due_ns) => self.release_lazy_frames(at, due_ns),
             Event::Dial { at, peer, to, shard } => self.dial(at, peer, to, shard),
             Event::Open(conn) => self.open(conn),
             Event::Bytes { conn, to, bytes } => self.bytes(conn, to, bytes),

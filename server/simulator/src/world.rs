@@ -114,8 +114,8 @@ impl World {
         let mut rng = Rng::new(seed);
         let mut scenario = Scenario::of(&mut rng);
         plant.shape(&mut scenario);
-        // These seeds defer frames as a busy shard does, here until the next tick.
-        if plant == Plant::Nothing && seed > 100 && seed.is_multiple_of(2) {
+        // With these seeds, frames are lazy as on a busy shard.
+        if plant == Plant::Nothing && seed.is_multiple_of(2) {
             scenario.limits.busy_records = 0;
         }
         let nodes_max = scenario.nodes_max;

@@ -39,7 +39,7 @@ async fn count_replicas(
         handle.on_shard(shard, move |handle| {
             let shard = handle.enter_own();
             let marks = slots.marks_on(&shard.core);
-            // The marked records may have been deferred.
+            // The marked records may be lazy.
             handle.touch();
             (shard.id, Arc::new(marks))
         })

@@ -159,7 +159,7 @@ pub(super) async fn await_own_copies(
         if synced && polls.is_sync_due() {
             handle.enter_own().core.peers().ask_to_sync(&marks);
         }
-        // The marked records may have been deferred.
+        // The marked records may be lazy.
         handle.touch();
         polls.pause().await;
     }

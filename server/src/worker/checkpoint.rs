@@ -28,7 +28,8 @@ use carousel_wal::extent::CheckpointExtent;
 use carousel_wal::segment::FIRST_BEHIND_CHECKPOINT;
 use carousel_wal::transactions::TransactionId;
 use carousel_wal::{
-    CheckpointEnd, CheckpointHeader, CheckpointWriter, Cut, DiskStorage, LogPosition, LogSync, background,
+    CheckpointEnd, CheckpointHeader, CheckpointWriter, Cut, DiskStorage, DiskTurns, LogPosition, LogSync,
+    background,
 };
 use futures::channel::oneshot;
 use futures::future::{Either, select};
@@ -67,6 +68,8 @@ enum Order {
 struct Writing {
     orders: mpsc::Sender<Order>,
     has_failed: Arc<AtomicBool>,
+    /// The walk is too slow for the log's growth, so the thread does not [take turns](DiskTurns) with the journal.
+    is_outgrown: Arc<AtomicBool>,
 }
 
 /// What a checkpoint has so far.
@@ -256,7 +259,9 @@ async fn walk(
             (header, dir, Some(log.log_sync()), None)
         }
     };
-    let writing = Writing::start(dir, header, log).map_err(|error| error.to_string())?;
+    let turns = handle.enter_own().log.as_ref().and_then(LogWriter::disk_turns);
+    let writing =
+        Writing::start(dir, header, log, turns, waiting.clone()).map_err(|error| error.to_string())?;
     if moment.is_none() {
         reserve_disk_space(handle, &writing).await?;
     }
@@ -267,6 +272,7 @@ async fn walk(
         let log_bytes = handle.enter_own().core.log_position().0.saturating_sub(began.0);
         let is_outgrown =
             progress.walked_bytes < log_bytes.max(progress.followed_bytes).saturating_mul(BYTES_PER_LOG_BYTE);
+        writing.is_outgrown.store(is_outgrown, Ordering::Relaxed);
         let demand = if is_outgrown || waiting.is_anybody() { Demand::HURRIED } else { Demand::STEADY };
         let last = step(handle, &writing, demand, &mut progress).await?;
         if last.is_some() || handle.enter_own().core.stats().checkpoint_is_walked() {
@@ -430,13 +436,22 @@ impl Writing {
         dir: PathBuf,
         header: CheckpointHeader,
         log: Option<LogSync<DiskStorage>>,
+        turns: Option<Arc<DiskTurns>>,
+        waiting: Waiting,
     ) -> std::io::Result<Self> {
         let (orders, ordered) = mpsc::channel(BUFFERS_WAITING_MAX);
         let has_failed = Arc::new(AtomicBool::new(false));
         let failed = has_failed.clone();
+        let is_outgrown = Arc::new(AtomicBool::new(false));
+        let outgrown = is_outgrown.clone();
         let name = format!("checkpoint-{}", header.identity.shard);
-        background::spawn(name, Share::GivesWay, move || write(ordered, &dir, header, log, &failed))?;
-        Ok(Self { orders, has_failed })
+        background::spawn(name, Share::GivesWay, move || {
+            if let Some(turns) = turns {
+                turns.join(move || waiting.is_anybody() || outgrown.load(Ordering::Relaxed));
+            }
+            write(ordered, &dir, header, log, &failed);
+        })?;
+        Ok(Self { orders, has_failed, is_outgrown })
     }
 
     async fn send(&self, order: Order) -> Result<(), String> {

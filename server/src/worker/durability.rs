@@ -55,6 +55,11 @@ struct Unsynced {
 }
 
 impl Durability {
+    /// Whether the current iteration has seals, or requests to be told when it is durable.
+    pub(super) fn has_requests(&self) -> bool {
+        !self.seals.is_empty() || !self.askers.is_empty()
+    }
+
     /// Forgets the seals and requests of an iteration that could not be logged.
     pub(super) fn drop_requests(&mut self) {
         self.seals.clear();
@@ -143,7 +148,7 @@ impl ShardGuard<'_> {
         self.release_iterations(iteration);
     }
 
-    /// Releases the acks and replies of all iterations up to this one.
+    /// Releases the acks and replies of all iterations up to this one. The caller must see to it that new commit positions are sent.
     fn release_iterations(&mut self, last: u64) {
         let handle = self.handle;
         self.core.durable(last);
@@ -157,9 +162,6 @@ impl ShardGuard<'_> {
             for (reply, reports) in next.seals {
                 let _ = reply.send(reports);
             }
-        }
-        if self.core.has_sends() {
-            self.send_to_replicas();
         }
     }
 

@@ -67,6 +67,11 @@ impl<'a> ShardGuard<'a> {
         }
     }
 
+    /// Leaves the shard without scheduling the end of its iteration, which the caller has [held](super::rounds).
+    pub(super) fn leave_held(mut self) {
+        self.is_changed = false;
+    }
+
     /// Whether it is the shard of the thread that has entered it.
     #[inline]
     pub(crate) fn is_own(&self) -> bool {

@@ -1,10 +1,13 @@
 //! The end of an event-loop iteration. Its records go to the replicas and to the log, and then wait to be [durable](super::durability).
 //!
-//! The thread that changes a shard also ends that shard's iteration, at the end of its own. So a request wakes no other thread.
+//! The thread that changes a shard also ends that shard's iteration, at the end of its own or of a [later one](super::rounds). So a
+//! request wakes no other thread.
 
 use std::cell::{Cell, RefCell};
+use std::future::poll_fn;
+use std::pin::pin;
 use std::rc::Rc;
-use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use carousel_admin::control_request::ToControl;
@@ -12,11 +15,12 @@ use carousel_cluster::controller::Event;
 use carousel_lane::first_of_lane;
 use carousel_node::metrics::event;
 use carousel_protocol::ShardId;
-use carousel_runtime::{LocalNotify, current};
+use carousel_runtime::{Alarm, LocalNotify, current};
 use carousel_shard::TurnOutput;
-use carousel_wal::{AppendError, DiskStorage, Journal, set_aside};
+use carousel_wal::{AppendError, set_aside};
 
 use super::log_writer::LogWriter;
+use super::rounds::Hold;
 use super::{Message, ShardGuard, ShardHandle};
 
 /// After requests of so many bytes, the logs are written early. The records are then still in the cache, and their buffer can be reused.
@@ -35,8 +39,10 @@ pub(super) struct IterationEnd {
     lanes: RefCell<Vec<ShardId>>,
     /// The shards that may have committed writes.
     committed: RefCell<Vec<ShardId>>,
-    /// The journal, if this thread has added to its open batch.
-    journal: Cell<Option<Arc<Journal<DiskStorage>>>>,
+    /// The next iterations must end, and not be held.
+    is_forced: Cell<bool>,
+    /// An iteration has ended, or a held one has had news, since the waiting tasks were last woken.
+    has_progressed: Cell<bool>,
     /// The empty lists for the next iteration's output.
     output: Cell<Option<Box<TurnOutput>>>,
     /// See [`REQUEST_BYTES_MAX`].
@@ -61,9 +67,15 @@ impl IterationEnd {
 }
 
 impl ShardHandle {
-    /// Schedules the end of the iteration of this thread's shard.
+    /// Schedules the end of the iteration of this thread's shard. It is not held.
     pub(crate) fn touch(&self) {
+        self.iteration_end.is_forced.set(true);
         self.schedule_end(self.id);
+    }
+
+    /// Makes [`flush_loop`] run, also if no shard has changed.
+    pub(super) fn schedule_flush(&self) {
+        self.iteration_end.asked.set();
     }
 
     #[inline]
@@ -91,41 +103,59 @@ impl ShardHandle {
     #[inline]
     pub(crate) fn expect_requests(&self, bytes: usize) {
         let due = &self.iteration_end;
-        if due.request_bytes.get() >= REQUEST_BYTES_MAX && self.end_iterations(&mut Vec::new()) {
-            self.touch();
+        if due.request_bytes.get() >= REQUEST_BYTES_MAX {
+            if self.end_iterations(&mut Vec::new(), None) {
+                self.touch();
+            }
+            // The deadlines may have changed.
+            self.schedule_flush();
         }
         due.request_bytes.update(|before| before + bytes);
     }
 
-    /// Ends the iterations of the shards that this thread has used. Returns whether its own has more work ready.
-    fn end_iterations(&self, spare: &mut Vec<ShardId>) -> bool {
+    /// Ends or holds the iterations of the shards that this thread has used. Returns whether its own has more work ready.
+    fn end_iterations(&self, spare: &mut Vec<ShardId>, hold: Option<Hold>) -> bool {
         let due = &self.iteration_end;
         let mut has_more = false;
         due.request_bytes.set(0);
         std::mem::swap(spare, &mut due.shards.borrow_mut());
+        if hold.is_none() {
+            self.rounds.release_held(spare);
+        }
         for shard in spare.drain(..) {
-            has_more |= self.try_end_iteration(shard);
+            has_more |= self.try_end_iteration(shard, hold);
         }
         for lane in due.lanes.borrow_mut().drain(..) {
             self.flush_lane(lane);
         }
         // Last, so that all shards share a batch, and the replicas, whose way is longer, get their records first.
-        if let Some(journal) = due.journal.take() {
-            journal.submit();
-        }
+        self.rounds.finish(self.id, hold);
         has_more
     }
 
-    /// Ends a shard's iteration, or leaves that to its own thread. Returns whether this thread's shard has more work ready.
-    fn try_end_iteration(&self, id: ShardId) -> bool {
+    /// Ends a shard's iteration, holds it, or leaves it to its own thread. Returns whether this thread's shard has more work ready.
+    fn try_end_iteration(&self, id: ShardId, hold: Option<Hold>) -> bool {
         // Only the shard's own thread defers acknowledgements while a log is late.
         let may_end = |shard: &ShardGuard<'_>| shard.is_own() || !shard.waits_for_other_logs();
         let Some(mut shard) = self.try_enter_for_io(id).filter(may_end) else {
             self.leave_to_owner(id);
             return false;
         };
+        shard.release_durable();
+        if let Some(hold) = hold
+            && shard.may_hold_iteration()
+        {
+            self.rounds.hold(id, hold);
+            shard.watch_lazy_frames();
+            shard.publish_news();
+            shard.leave_held();
+            return false;
+        }
+        self.iteration_end.has_progressed.set(true);
         let has_more = shard.end_iteration();
-        shard.leave_with_news();
+        shard.watch_lazy_frames();
+        shard.publish_news();
+        drop(shard);
         if has_more && id != self.id {
             self.leave_to_owner(id);
         }
@@ -148,7 +178,6 @@ impl ShardGuard<'_> {
     /// Sends and logs the iteration's records. The mutex keeps the iterations in order. Returns whether more work is ready.
     fn end_iteration(&mut self) -> bool {
         let handle = self.handle;
-        self.release_durable();
         let mut output = handle.iteration_end.output.take().unwrap_or_default();
         self.core.end_turn_into(&mut output);
         self.send_to_replicas();
@@ -169,6 +198,9 @@ impl ShardGuard<'_> {
                 self.durability.drop_requests();
                 self.log_failed(&error);
             }
+        }
+        if self.core.has_sends() {
+            self.send_to_replicas();
         }
         let has_more = output.more;
         self.delegate(&mut output);
@@ -194,8 +226,11 @@ impl ShardGuard<'_> {
             let before = log.records_to_replay();
             appended = handle
                 .watch_time(event::AOF_WRITE, || log.append(&output.log, output.turn, output.needs_sync));
-            if matches!(appended, Ok(true)) && !output.log.is_empty() {
-                handle.iteration_end.journal.set(log.await_journal(handle.thread_for_commits(id)).cloned());
+            if matches!(appended, Ok(true))
+                && !output.log.is_empty()
+                && let Some(journal) = log.await_journal(handle.thread_for_commits(id))
+            {
+                handle.rounds.note_write(journal);
             }
             let records = log.records_to_replay() - before;
             handle.metrics.log_writes.add((records > 0).into());
@@ -272,8 +307,8 @@ impl ShardGuard<'_> {
         }
     }
 
-    /// Publishes the committed events, and leaves the shard. If it has news, wakes the requests that wait for it.
-    fn leave_with_news(mut self) {
+    /// Publishes the committed events. If the shard has news, wakes the requests that wait for it.
+    fn publish_news(&mut self) {
         self.publish_key_events();
         self.release_invalidations();
         if self.is_member() && self.core.turn.has_slot_news() {
@@ -281,6 +316,7 @@ impl ShardGuard<'_> {
         }
         let has_news = self.core.turn.take_news();
         if has_news {
+            self.handle.iteration_end.has_progressed.set(true);
             self.posted().news.raise_except(Some(self.handle.id));
             self.serve_blocked();
         }
@@ -290,21 +326,55 @@ impl ShardGuard<'_> {
     }
 }
 
+/// The alarms that have woken [`flush_loop`].
+struct Causes {
+    is_round_due: bool,
+    are_lazy_frames_due: bool,
+}
+
+async fn await_causes(asked: &LocalNotify, round_alarm: &mut Alarm, lazy_alarm: &mut Alarm) -> Causes {
+    let mut asked = pin!(asked.wait());
+    poll_fn(|context| {
+        let is_asked = asked.as_mut().poll(context).is_ready();
+        let is_round_due = round_alarm.has_rung(context);
+        let are_lazy_frames_due = lazy_alarm.has_rung(context);
+        match is_asked || is_round_due || are_lazy_frames_due {
+            true => Poll::Ready(Causes { is_round_due, are_lazy_frames_due }),
+            false => Poll::Pending,
+        }
+    })
+    .await
+}
+
 /// Ends the iterations, and wakes the replies that wait for them. It runs after the connections that were ready.
 pub(super) async fn flush_loop(handle: Rc<ShardHandle>) {
     let due = &handle.iteration_end;
     let mut shards = Vec::new();
+    let mut round_alarm = Alarm::precise();
+    let mut lazy_alarm = Alarm::default();
     while handle.is_running.get() {
-        due.asked.wait().await;
+        round_alarm.set(handle.rounds.due_ns());
+        lazy_alarm.set(handle.lazy_deadlines.first_ns());
+        let causes = await_causes(&due.asked, &mut round_alarm, &mut lazy_alarm).await;
         due.is_ending.set(true);
-        let has_more = handle.end_iterations(&mut shards);
+        if causes.is_round_due {
+            handle.resume_round(&mut shards);
+        }
+        if causes.are_lazy_frames_due {
+            handle.release_lazy_frames();
+        }
+        let hold = if due.is_forced.take() { None } else { handle.rounds.plan_hold(handle.id) };
+        let has_more = handle.end_iterations(&mut shards, hold);
         for shard in due.committed.borrow_mut().drain(..) {
             handle.release_mutex();
             handle.states.posted(shard).commits.raise_except(Some(handle.id));
             handle.wake_committed(shard);
         }
         handle.release_mutex();
-        handle.wake_tasks();
+        // A task that looks again schedules a held iteration again, so the two would wake each other for as long as it is held.
+        if due.has_progressed.take() || !handle.rounds.is_holding() {
+            handle.wake_tasks();
+        }
         due.is_ending.set(false);
         if [&due.shards, &due.lanes, &due.committed].iter().any(|list| !list.borrow().is_empty()) {
             due.asked.set();

@@ -1,4 +1,4 @@
-//! Drives the [lanes](carousel_lane): makes their connections, reads them, and sends what their shards have deferred.
+//! Drives the [lanes](carousel_lane): makes their connections, and reads them.
 //!
 //! One thread is a lane's *reader*. It hands the input to each shard under that shard's mutex, so one wake-up and one ack serve all of
 //! them. That is the lane's first thread, or the one where its connections have [gathered](super::gathering). While the reader stands
@@ -8,7 +8,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU16, AtomicU64, Ordering};
 use std::time::Duration;
 
 use carousel_lane::{Event, LANE_SHARDS, Lane, Link, Origin, Side, Traffic, first_of_lane};
@@ -27,8 +27,6 @@ use parking_lot::Mutex;
 use super::peer::{hello_to, notice_silence};
 use super::{Cores, Message, ShardHandle};
 
-/// The longest that a frame is deferred; see [`carousel_shard::replication::Primary::release_deferred`].
-const DEFERRAL_MAX: Duration = Duration::from_millis(2);
 /// Input waits this long for the reader before the lane's second thread takes it.
 const READER_LATE: Duration = Duration::from_millis(20);
 
@@ -48,7 +46,6 @@ pub(super) struct SharedLane {
     heartbeats: AtomicU64,
     /// See [`HELPED_TICKS`].
     helped_ticks: AtomicU64,
-    has_deferred_frames: AtomicBool,
     fastest_replica: Mutex<Option<NodeId>>,
     /// A thread names itself here when it begins to read.
     reader: AtomicU16,
@@ -59,9 +56,6 @@ pub(super) struct SharedLane {
 pub(super) struct LaneTasks {
     /// The first shards of the lanes for which it has a task as their reader.
     read: RefCell<BTreeSet<ShardId>>,
-    /// A shard of each lane whose deferred frames it must release.
-    deferring: RefCell<Vec<ShardId>>,
-    has_deferred_frames: LocalNotify,
     /// Of its own lane: the reader's heartbeats at the last tick, and whether it has had none since the tick before.
     heartbeats_seen: Cell<u64>,
     is_reader_silent: LocalNotify,
@@ -70,16 +64,8 @@ pub(super) struct LaneTasks {
 impl SharedLane {
     pub(crate) fn new(first: ShardId) -> Self {
         let connections = Lane::new().expect("a starting node has a descriptor for each lane");
-        let (dials, heartbeats, helped_ticks, has_deferred_frames, fastest_replica) = Default::default();
-        Self {
-            connections,
-            dials,
-            heartbeats,
-            helped_ticks,
-            has_deferred_frames,
-            fastest_replica,
-            reader: first.0.into(),
-        }
+        let (dials, heartbeats, helped_ticks, fastest_replica) = Default::default();
+        Self { connections, dials, heartbeats, helped_ticks, fastest_replica, reader: first.0.into() }
     }
 
     fn reader(&self) -> ShardId {
@@ -135,7 +121,7 @@ impl ShardHandle {
         (first..self.shard_count.min(first + LANE_SHARDS)).map(ShardId)
     }
 
-    /// The thread that is to hear when a shard's writes are durable. The lane's reader also gets their acks, and one wake-up of it
+    /// The thread that the journal's threads tell when a shard's writes are durable. The lane's reader also gets their acks, and one wake-up of it
     /// serves all shards. A lone node has no acks, and this thread has the clients.
     pub(super) fn thread_for_commits(&self, shard: ShardId) -> ShardId {
         if self.has_other_members() { self.lane_of(shard).reader() } else { self.id }
@@ -182,27 +168,9 @@ impl ShardHandle {
         self.metrics.replica_sends.add(traffic.sends_to_replicas);
     }
 
-    /// Makes the reader release the deferred frames of a shard's lane soon.
-    pub(super) fn note_deferred_frames(&self, shard: ShardId) {
-        let flag = &self.lane_of(shard).has_deferred_frames;
-        if !flag.load(Ordering::SeqCst) && !flag.swap(true, Ordering::SeqCst) {
-            match self.lane_of(shard).reader() {
-                reader if reader == self.id => self.release_soon(shard),
-                reader => self.mailboxes[reader.index()].send(Message::Deferred(shard)),
-            }
-        }
-    }
-
-    /// Handles a [`Message::Deferred`].
-    pub(super) fn release_soon(&self, shard: ShardId) {
-        self.lane.deferring.borrow_mut().push(shard);
-        self.lane.has_deferred_frames.set();
-    }
-
     /// Starts this thread's tasks for its lane.
     pub(super) fn join_lane(self: &Rc<Self>) {
         if self.is_first_of_lane() {
-            current::spawn(release_loop(self.clone()));
             self.become_reader(self.id);
         } else {
             current::spawn(stand_by(self.clone()));
@@ -335,26 +303,6 @@ async fn stand_by(handle: Rc<ShardHandle>) {
         }
         if helps() || lane.connections.is_ready() {
             read_while(&handle, first_of_lane(handle.id), || helps() || lane.heartbeats() == seen).await;
-        }
-    }
-}
-
-/// Sends the deferred frames of all shards of a lane together. If this thread stands still, each shard does so at its tick.
-async fn release_loop(handle: Rc<ShardHandle>) {
-    loop {
-        handle.lane.has_deferred_frames.wait().await;
-        current::sleep(DEFERRAL_MAX).await;
-        let lanes = handle.lane.deferring.take();
-        lanes
-            .iter()
-            .for_each(|lane| handle.lane_of(*lane).has_deferred_frames.store(false, Ordering::SeqCst));
-        for shard in lanes.into_iter().flat_map(|lane| handle.lane_shards(lane)) {
-            if let Some(mut shard) = handle.try_enter_for_io(shard) {
-                shard.core.primary.release_deferred();
-                shard.send_to_replicas();
-            } else {
-                handle.note_deferred_frames(shard);
-            }
         }
     }
 }

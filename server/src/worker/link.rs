@@ -298,9 +298,6 @@ impl ShardGuard<'_> {
                 lagging_bytes = lagging_bytes.max(Some(len));
             }
         });
-        if core.primary.has_deferred() {
-            handle.note_deferred_frames(id);
-        }
         if let Some(newest_bytes) = lagging_bytes {
             self.drop_slow_replica(handle.now(), newest_bytes);
         }

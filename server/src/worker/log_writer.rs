@@ -15,8 +15,9 @@ use carousel_wal::segment::SEGMENT_BYTES;
 use carousel_wal::storage::Storage;
 use carousel_wal::storage::space::Ballast;
 use carousel_wal::{
-    AppendError, CheckpointEnd, CheckpointHeader, CloseError, Cut, DiskStorage, Journal, Log, LogPosition,
-    LogReport, LogSync, Progress, SyncError, SyncPolicy, Syncer, append_clean_stop, append_start, background,
+    AppendError, CheckpointEnd, CheckpointHeader, CloseError, Cut, DiskStorage, DiskTurns, Journal, Log,
+    LogPosition, LogReport, LogSync, Progress, SyncError, SyncPolicy, Syncer, append_clean_stop,
+    append_start, background,
 };
 use futures::channel::oneshot;
 
@@ -138,6 +139,17 @@ impl<S: Storage> LogWriter<S> {
     pub(super) fn await_journal(&self, thread: ShardId) -> Option<&Arc<Journal<S>>> {
         self.last_thread.store(thread.0, Ordering::Relaxed);
         self.log.journal()
+    }
+
+    /// See [`Journal::turns`].
+    pub(super) fn disk_turns(&self) -> Option<Arc<DiskTurns>> {
+        self.log.journal().map(|journal| journal.turns())
+    }
+
+    /// Whether its next write goes to the journal, if that has room.
+    #[inline]
+    pub(super) fn uses_journal(&self) -> bool {
+        self.log.progress().policy() == SyncPolicy::Always && !self.is_full() && self.failed.is_none()
     }
 
     /// The position of the next record, counting records that wait for disk space.

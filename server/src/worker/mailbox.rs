@@ -33,7 +33,6 @@ pub(crate) async fn run(handle: Rc<ShardHandle>, mut mailbox: Mailbox<Message>, 
                 Message::ScriptTurn => handle.scripts.needs_review.set(),
                 Message::Client(arrival) => serve(*arrival),
                 Message::Work(work) => work(&handle),
-                Message::Deferred(lane) => handle.release_soon(lane),
                 Message::Journaled(shard) => handle.schedule_end(shard),
                 Message::News => handle.take_news_of_others(),
                 Message::Control(ToShard::Stop(done)) => {

@@ -3,6 +3,7 @@
 //! * One task per client.
 //! * The *flush* task runs after all tasks that were ready. For each shard that the thread has [entered](guard), it writes the
 //!   log and queues records and acks. It then sends them together, and releases replies.
+//! * The *completion* task collects the journal's batches that the thread has [submitted](rounds).
 //! * The [mailbox] task handles messages from other threads.
 //! * The *tick* task checks deadlines, and looks for work.
 //! * One task per kind of [background] work: sending and granting bulk data, expiry, freeing, defragmentation, indexing, checkpoints.
@@ -23,6 +24,7 @@ pub(crate) mod indexing;
 mod invalidations;
 mod iteration_end;
 mod lanes;
+mod lazy_frames;
 mod link;
 mod log_reads;
 pub mod log_writer;
@@ -32,6 +34,7 @@ mod memory;
 mod message;
 pub(crate) mod peer;
 mod publishing;
+mod rounds;
 pub(crate) mod scheduler;
 mod script_lock;
 mod settings;
@@ -96,6 +99,8 @@ pub struct ShardHandle {
     pub node: Arc<NodeView>,
     pub(crate) metrics: Arc<ShardMetrics>,
     iteration_end: IterationEnd,
+    rounds: rounds::Rounds,
+    lazy_deadlines: lazy_frames::LazyDeadlines,
     background: background::Background,
     bulk: bulk::Bulk,
     busy_shards: BusyShards,
@@ -169,6 +174,8 @@ pub(crate) fn start(context: ShardContext) -> (Rc<ShardHandle>, Mailbox<Message>
         metrics,
         node,
         iteration_end: IterationEnd::default(),
+        rounds: rounds::Rounds::of_this_thread(),
+        lazy_deadlines: Default::default(),
         background: Default::default(),
         bulk: Default::default(),
         frozen_tasks: RefCell::default(),
@@ -199,6 +206,7 @@ pub(crate) fn start(context: ShardContext) -> (Rc<ShardHandle>, Mailbox<Message>
         turns::at_end(move || worker.upgrade().into_iter().for_each(|handle| handle.release_mutex()));
     }
     current::spawn(iteration_end::flush_loop(handle.clone()));
+    current::spawn(rounds::completion_loop(handle.clone()));
     handle.spawn_freezable(bulk::send_loop(handle.clone()));
     handle.spawn_freezable(bulk::grant_loop(handle.clone()));
     handle.spawn_freezable(memory::expire_loop(handle.clone()));

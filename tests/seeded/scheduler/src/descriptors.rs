@@ -7,7 +7,7 @@ use libc::{epoll_event, iovec, pollfd, timespec};
 
 use crate::baton::Baton;
 use crate::world::{Event, NEVER};
-use crate::{disk, network};
+use crate::{disk, fail, network};
 
 /// `poll` rarely blocks, so it simply looks again after this time.
 const POLL_PAUSE_NS: u64 = 200_000;
@@ -85,6 +85,9 @@ intercept! {
     fn writev(fd: c_int, parts: *const iovec, count: c_int) -> isize = |baton, _| {
         write_any(baton, fd, &joined(parts, count as usize))
     };
+
+    /// Such a timer would expire in real time.
+    fn timerfd_create(clock: c_int, flags: c_int) -> c_int = |_, _| fail(libc::ENOSYS);
 
     fn epoll_wait(epoll: c_int, events: *mut epoll_event, len: c_int, timeout_ms: c_int) -> c_int = |baton, _| {
         let until_ns = baton.deadline_of_ms(timeout_ms);

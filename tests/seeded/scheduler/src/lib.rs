@@ -30,6 +30,7 @@ macro_rules! intercept {
     )*};
 }
 
+mod aio;
 mod baton;
 mod clocks;
 mod descriptors;

@@ -8,9 +8,9 @@ use libc::{pthread_attr_t, pthread_key_t, pthread_t, timespec};
 
 use crate::baton::Baton;
 use crate::world::{Event, NEVER, Thread};
-use crate::{fail, machine, points};
+use crate::{aio, fail, machine, points};
 
-type Routine = extern "C" fn(*mut c_void) -> *mut c_void;
+pub type Routine = extern "C" fn(*mut c_void) -> *mut c_void;
 
 struct Start {
     index: usize,
@@ -57,6 +57,37 @@ extern "C" fn end_thread(round: *mut c_void) {
     baton.retire();
 }
 
+/// Adds a scheduled thread. `create` starts it in [`begin_thread`], with the argument that it gets.
+fn start(
+    baton: &mut Baton,
+    routine: Routine,
+    argument: *mut c_void,
+    create: impl FnOnce(*mut c_void) -> pthread_t,
+) {
+    let Thread { pid, host, .. } = *baton.thread();
+    let index = baton.add_thread(pid, host);
+    let start = Box::into_raw(Box::new(Start { index, routine, argument }));
+    baton.threads[index].handle = create(start.cast());
+    baton.point();
+}
+
+/// Starts a scheduled thread that nobody joins.
+pub fn start_detached(baton: &mut Baton, routine: Routine, argument: *mut c_void) {
+    start(baton, routine, argument, |start| {
+        let mut handle = 0;
+        // SAFETY: the handle is valid for a write. The new thread waits for the baton, so it exists when it is detached.
+        unsafe {
+            assert_eq!(
+                libc::pthread_create(&mut handle, ptr::null(), begin_thread, start),
+                0,
+                "cannot start a thread"
+            );
+            libc::pthread_detach(handle);
+        }
+        handle
+    });
+}
+
 /// # Safety
 /// The arguments are valid for the system call.
 unsafe fn futex(
@@ -91,12 +122,10 @@ unsafe fn futex(
 
 intercept! {
     fn pthread_create(handle: *mut pthread_t, attributes: *const pthread_attr_t, routine: Routine, argument: *mut c_void) -> c_int = |baton, real| {
-        let Thread { pid, host, .. } = *baton.thread();
-        let index = baton.add_thread(pid, host);
-        let start = Box::into_raw(Box::new(Start { index, routine, argument }));
-        assert_eq!(real(handle, attributes, begin_thread, start.cast()), 0, "cannot start a thread");
-        baton.threads[index].handle = *handle;
-        baton.point();
+        start(baton, routine, argument, |start| {
+            assert_eq!(real(handle, attributes, begin_thread, start), 0, "cannot start a thread");
+            *handle
+        });
         0
     };
 
@@ -119,6 +148,10 @@ intercept! {
             libc::SYS_getrandom => machine::fill_random(baton, a as _, b) as c_long,
             // Its completions would arrive in real time.
             libc::SYS_io_uring_setup => fail(libc::ENOSYS),
+            libc::SYS_io_setup => aio::setup(baton, b as _),
+            libc::SYS_io_submit => aio::submit(baton, a, c as _),
+            libc::SYS_io_getevents => aio::collect(baton, a, b, c, d as _),
+            libc::SYS_io_destroy => 0,
             _ => real(number, a, b, c, d, e, f),
         }
     };

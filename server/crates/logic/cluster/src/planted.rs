@@ -150,6 +150,8 @@ pub enum Bug {
     JournalOutlivesReplay,
     /// A start does not copy the journal into the logs.
     JournalNotReplayed,
+    /// A lazy record counts for its replica while it still waits in the primary's buffer.
+    LazyRecordCounts,
 }
 
 #[cfg(feature = "planted")]

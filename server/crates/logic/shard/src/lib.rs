@@ -15,6 +15,7 @@
 //! 3. When that write is durable, call [`Shard::durable`] and send [`TurnOutput::to_primaries`].
 //! 4. Send the replies that [`Shard::hold_state`] releases.
 //!
+//! Frames that no reply waits for stay behind until their [deadline](view::Peers::lazy_deadline_ns).
 //! Bulk data moves only when the driver has time for it: see [`TurnOutput::can_send_bulk`].
 //! Call the ticks of [`Shard::upkeep`] every few dozen milliseconds. [`view`] lists the driver's other views.
 //!

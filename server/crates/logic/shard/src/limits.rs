@@ -50,8 +50,9 @@ pub const BIG_SLOT_BYTES: usize = 1024 * 1024;
 /// Slots of a shard whose set is being changed at a time.
 pub const CHANGES_ACTIVE_MAX: usize = 256;
 
-/// A shard that makes this many records between two ticks batches the frames that no reply waits for.
-pub const BUSY_RECORDS: usize = 64;
+/// On a shard that makes this many records between two ticks, the frames that no reply waits for are lazy. With fewer, hardly any
+/// would share a send.
+pub const BUSY_RECORDS: usize = 8;
 
 /// Bytes of the longest frame between shards: one record, which may carry the longest key and value.
 pub const PEER_FRAME_BYTES_MAX: usize = 7 << 29;

@@ -215,16 +215,22 @@ impl Turn {
     pub(crate) fn has_output(&self) -> bool {
         !self.log.is_empty()
             || !self.frozen.is_empty()
-            || !self.dial.is_empty()
-            || !self.changes.is_empty()
             || !self.commits.is_empty()
+            || self.news
+            || self.log_news
+            || self.has_requests()
+    }
+
+    /// Whether it asks the driver for more than logging and sending.
+    #[inline]
+    pub(crate) fn has_requests(&self) -> bool {
+        !self.dial.is_empty()
+            || !self.changes.is_empty()
             || !self.evicting.is_empty()
             || !self.log_reads.is_empty()
             || self.quorum_held.is_some()
             || self.more
             || self.wants_indexing
-            || self.news
-            || self.log_news
     }
 
     /// Bytes of records that wait for the end of the turn.

@@ -10,7 +10,7 @@
 //! - `checkpoint`: the file that lets a log be cut
 //! - `data_dir`: versions, lock, generations of logs; [`run`]: what a restart may claim
 //! - [`scrub`]: verifying files in use; [`damaged`]: where a member keeps damaged ones
-//! - `stream`: a long file, written once
+//! - `stream`: a long file, written once; `disk_turns`: keeping such work out of the way of commits
 //! - [`storage`]: the file operations all this is made of, on disk and, for tests, in memory
 //!
 //! The order of a start: [`DataDir::open`]; [`DataDir::replay_journal`]; for each log [`ShardLog::open`] or, where the number of shards changed,
@@ -29,6 +29,8 @@ mod checkpoint;
 #[allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "it uses the disk")]
 pub mod damaged;
 mod data_dir;
+#[allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "it paces threads")]
+mod disk_turns;
 mod durable_prefix;
 pub mod extent;
 mod facts;
@@ -70,7 +72,8 @@ pub use checkpoint::{CheckpointEnd, CheckpointHeader, CheckpointWriter};
 pub use data_dir::{
     DataDir, DataDirError, Layout, RegistrationNote, Rewrite, SECRET_FILE, SETTINGS_FILE, ShardLog,
 };
-pub use journal::Journal;
+pub use disk_turns::DiskTurns;
+pub use journal::{Journal, NextBatch, Submitter};
 pub use log::{AppendError, CloseError, Cut, Log, LogOptions, LogSync};
 pub use record::{
     LogPosition, RECORD_BYTES_MAX, RecordHeader, RecordKind, append_record, decode_record, record_bytes,

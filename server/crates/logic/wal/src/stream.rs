@@ -7,6 +7,7 @@
 
 use std::io;
 
+use crate::disk_turns::{await_turn, truncate_in_turns};
 use crate::storage::blocks::Blocks;
 use crate::storage::{StorageFile, write_all_at};
 
@@ -27,6 +28,8 @@ pub(super) struct Stream<F> {
     waiting: usize,
     written: u64,
     synced: u64,
+    /// The length that the file has been given in advance.
+    reserved: u64,
     is_direct: bool,
 }
 
@@ -34,7 +37,15 @@ impl<F: StorageFile> Stream<F> {
     /// From the beginning of an empty file.
     pub(super) fn new(file: F) -> Self {
         let is_direct = file.set_direct(true).is_ok();
-        Self { file, buffer: Blocks::new(WRITE_BYTES), waiting: 0, written: 0, synced: 0, is_direct }
+        Self {
+            file,
+            buffer: Blocks::new(WRITE_BYTES),
+            waiting: 0,
+            written: 0,
+            synced: 0,
+            reserved: 0,
+            is_direct,
+        }
     }
 
     /// Bytes that it was given.
@@ -43,9 +54,13 @@ impl<F: StorageFile> Stream<F> {
     }
 
     /// Takes room on the disk for so many bytes, or none.
-    pub(super) fn reserve(&self, bytes: u64) -> io::Result<()> {
+    pub(super) fn reserve(&mut self, bytes: u64) -> io::Result<()> {
         // Some file systems keep what they have found before it was too little.
-        self.file.preallocate(bytes.max(self.written)).inspect_err(|_| drop(self.file.truncate(self.written)))
+        self.file
+            .preallocate(bytes.max(self.written))
+            .inspect_err(|_| drop(self.file.truncate(self.written)))?;
+        self.reserved = bytes;
+        Ok(())
     }
 
     pub(super) fn write(&mut self, mut bytes: &[u8]) -> io::Result<()> {
@@ -65,11 +80,12 @@ impl<F: StorageFile> Stream<F> {
     pub(super) fn finish(&mut self) -> io::Result<()> {
         self.leave_direct()?;
         self.flush()?;
-        self.file.truncate(self.written)?;
+        truncate_in_turns(&self.file, self.reserved, self.written)?;
         if is_planted(Bug::CheckpointUnsynced) { Ok(()) } else { self.file.sync_data() }
     }
 
     fn flush(&mut self) -> io::Result<()> {
+        await_turn();
         let waiting = &self.buffer.bytes()[..self.waiting];
         match write_all_at(&self.file, waiting, self.written) {
             // There are file systems that take the flag and then no such write.

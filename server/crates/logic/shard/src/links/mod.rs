@@ -17,6 +17,7 @@ use self::stall::Stall;
 use self::window::Window;
 use crate::limits::ShardLimits;
 use crate::message::{Frames, ToReplica, encode_record};
+use crate::replication::lazy_deadline::Awaited;
 use crate::slot::FollowerId;
 
 /// A remote shard that holds, or is to hold, copies of slots led here.
@@ -75,7 +76,7 @@ impl Peer {
     }
 
     /// The number of frames that have been acknowledged.
-    fn acked(&self) -> u64 {
+    pub(crate) fn acked(&self) -> u64 {
         self.in_flight.front().map_or(self.sent, |frame| frame.count - 1)
     }
 
@@ -191,9 +192,13 @@ pub(crate) struct Inbound {
 #[derive(Default)]
 pub(crate) struct LinkBatching {
     /// How many of the buffered bytes may wait. All others are urgent.
-    pub(crate) deferred_bytes: usize,
+    pub(crate) lazy_bytes: usize,
+    /// How many of the urgent bytes are new records.
+    pub(crate) record_bytes: usize,
     /// Higher for a link whose ack has more recently committed a record.
     pub(crate) rank: u64,
     /// The count of the last record that it was sent ahead of another replica.
     pub(crate) last_chosen: u64,
+    /// The ack of such a record that is being timed.
+    pub(crate) awaited: Option<Awaited>,
 }

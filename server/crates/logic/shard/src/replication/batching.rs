@@ -1,9 +1,8 @@
-//! Under load, frames that no reply waits for are sent in batches.
+//! Under load, frames that no reply waits for are *lazy*: they cause no send of their own.
 //!
-//! A send and a wake-up cost more than the write that they carry. Two kinds of frames can wait: commit positions, and
-//! records for the replicas beyond those that the write quorum needs. They stay in the link's buffer, in order, until an
-//! urgent frame follows, the buffer is large, or the driver calls [`Primary::release_deferred`]. To the protocol this is a
-//! slower network.
+//! A send, a wake-up and a write to a disk cost more than the record that they carry. Two kinds of frames are lazy: commit positions,
+//! and records for the replicas beyond those that the write quorum needs. They stay in the link's buffer, in order, until an urgent
+//! frame follows, the buffer is large, or their [deadline](super::lazy_deadline) has come. To the protocol this is a slower network.
 //!
 //! The quorum's records go to the replicas whose acks have most recently committed a record. After each tick, one iteration
 //! sends to all replicas at once, so that a faster one can take over. While the primary's own disk is the slowest, one more replica
@@ -12,11 +11,14 @@
 use carousel_protocol::NodeId;
 
 use super::Primary;
+use super::lazy_deadline::{LazyDeadline, Progress};
 use crate::ShardConfig;
+use crate::links::Peer;
 use crate::slot::{Change, Lead, PeerIndex};
+use crate::turn::Turn;
 
-/// Deferred frames of a link are sent once they have this many bytes.
-const DEFERRED_BYTES_MAX: usize = 64 * 1024;
+/// The lazy frames of a link are sent once they have this many bytes.
+const LAZY_BYTES_MAX: usize = 64 * 1024;
 /// Small batches vary much in length, and growing a buffer costs more than their records.
 const BUFFER_BYTES_MIN: usize = 1024;
 
@@ -37,6 +39,7 @@ pub(crate) struct Batching {
     top_rank: u64,
     /// See [`Primary::take_faster_node`].
     faster: Option<PeerIndex>,
+    deadline: LazyDeadline,
 }
 
 impl Batching {
@@ -47,7 +50,7 @@ impl Batching {
     /// The buffer that follows one of `len` bytes. Under load it has room for as many, so that it need not grow in steps.
     pub(crate) fn next_buffer(&self, len: usize) -> Vec<u8> {
         Vec::with_capacity(if self.is_busy {
-            (len + len / 4).clamp(BUFFER_BYTES_MIN, DEFERRED_BYTES_MAX)
+            (len + len / 4).clamp(BUFFER_BYTES_MIN, LAZY_BYTES_MAX)
         } else {
             0
         })
@@ -55,19 +58,45 @@ impl Batching {
 }
 
 impl Primary {
-    /// Whether frames wait for [`Self::release_deferred`]. The driver should call that within a few milliseconds.
+    /// Whether frames may be lazy. If not, there is no [deadline](crate::view::Peers::lazy_deadline_ns).
     #[inline]
-    pub fn has_deferred(&self) -> bool {
-        self.peers.iter().any(|peer| peer.batching.deferred_bytes > 0)
+    pub fn is_batching(&self) -> bool {
+        self.batching.is_busy
     }
 
-    /// Lets the deferred frames go with the next output.
-    pub fn release_deferred(&mut self) {
-        self.peers.iter_mut().for_each(|peer| peer.batching.deferred_bytes = 0);
+    fn has_lazy(&self) -> bool {
+        self.peers.iter().any(|peer| peer.batching.lazy_bytes > 0)
+    }
+
+    /// See [`crate::view::Peers::lazy_deadline_ns`].
+    pub(crate) fn lazy_deadline_ns(&mut self, turn: &Turn, now_ns: u64) -> Option<u64> {
+        let has_lazy = self.has_lazy();
+        let deadline = &mut self.batching.deadline;
+        let logged = turn.unsure.back().map_or(0, |(iteration, _)| iteration + 1);
+        let mut oldest_ns = deadline.watch_log(Progress { done: turn.durable, wanted: logged }, now_ns);
+        for peer in &mut self.peers {
+            let acks = Progress { done: peer.acked(), wanted: peer.batching.last_chosen };
+            let since_ns = deadline.watch_acks(&mut peer.batching.awaited, acks, now_ns);
+            oldest_ns = oldest_ns.into_iter().chain(since_ns).min();
+        }
+        deadline.due_ns(has_lazy, oldest_ns, now_ns)
+    }
+
+    /// Lets the lazy frames go with the next output.
+    pub fn release_lazy(&mut self) {
+        self.peers.iter_mut().for_each(|peer| peer.batching.lazy_bytes = 0);
+        self.batching.deadline.restart();
+    }
+
+    /// Whether the links have no urgent frames but new records, whose commit needs this node's own log too.
+    #[inline]
+    pub(crate) fn has_only_records_to_send(&self) -> bool {
+        let has_no_other =
+            |peer: &Peer| peer.out.len() == peer.batching.lazy_bytes + peer.batching.record_bytes;
+        !self.batching.is_own_log_late && self.peers.iter().all(has_no_other)
     }
 
     pub(crate) fn tick_batching(&mut self, config: &ShardConfig) {
-        self.release_deferred();
         self.batching.is_busy =
             std::mem::take(&mut self.batching.records) >= config.options.limits.busy_records;
         self.batching.is_racing = true;
@@ -85,13 +114,13 @@ impl Primary {
             return false;
         }
         let may_wait = self.batching.is_busy && !self.rounds.are_acks_watched();
-        let waiting_max = if may_wait { link.batching.deferred_bytes.min(DEFERRED_BYTES_MAX) } else { 0 };
+        let waiting_max = if may_wait { link.batching.lazy_bytes.min(LAZY_BYTES_MAX) } else { 0 };
         link.out.len() > waiting_max
     }
 
     /// The followers of a slot whose next record may wait, as bits by their position.
     #[inline]
-    pub(super) fn deferrable_followers(&self, config: &ShardConfig, lead: &Lead) -> u64 {
+    pub(super) fn lazy_followers(&self, config: &ShardConfig, lead: &Lead) -> u64 {
         if !self.batching.is_busy || self.batching.is_racing || !matches!(lead.change, Change::None) {
             return 0;
         }
@@ -99,13 +128,13 @@ impl Primary {
         let own_copies = usize::from(!self.batching.is_own_log_late);
         let needed = (config.write_quorum_of(lead.set.len()) - own_copies).max(1);
         let order = |peer: PeerIndex| (self.peers[peer].batching.rank, peer);
-        let mut deferrable = 0;
+        let mut lazy = 0;
         for (position, follower) in lead.followers.iter().enumerate() {
             let better = lead.in_step().filter(|other| order(other.peer) > order(follower.peer)).count();
-            deferrable |= u64::from(better >= needed) << position;
+            lazy |= u64::from(better >= needed) << position;
         }
         // The commit waits for the holders of read leases.
-        if self.grants.is_empty() { deferrable } else { deferrable & !self.grants.holders_among(lead) }
+        if self.grants.is_empty() { lazy } else { lazy & !self.grants.holders_among(lead) }
     }
 
     /// The ack of the record with this count has committed it, perhaps before this node's own log had it.
@@ -142,11 +171,15 @@ impl Primary {
     #[inline]
     pub(crate) fn send_urgent(&mut self, mut send: impl FnMut(PeerIndex, &mut Vec<u8>)) {
         // The race after a tick ends once an iteration's records have gone to all replicas.
-        self.batching.is_racing &= self.batching.records == 0;
+        if self.batching.is_racing && self.batching.records > 0 {
+            self.batching.is_racing = false;
+            self.batching.deadline.restart();
+        }
         for peer in 0..self.peers.len() {
             if self.is_urgent(peer) {
                 let link = &mut self.peers[peer];
-                link.batching.deferred_bytes = 0;
+                link.batching.lazy_bytes = 0;
+                link.batching.record_bytes = 0;
                 send(peer, &mut link.out);
             }
         }
@@ -165,6 +198,8 @@ mod tests {
     use crate::fixture::{LINK, NODES, SHARDS, SLOT, cluster_of};
     use crate::limits::BUSY_RECORDS;
     use crate::testing::{NOW, one_of_shards, run};
+
+    const MS: u64 = 1_000_000;
 
     /// A busy primary and its two replicas.
     struct Trio {
@@ -234,6 +269,17 @@ mod tests {
             }
         }
 
+        /// The deadline of the lazy frames, as the driver gets it at this time.
+        fn deadline_ms(&mut self, now_ms: u64) -> Option<u64> {
+            self.primary.peers().lazy_deadline_ns(now_ms * MS).map(|due_ns| due_ns / MS)
+        }
+
+        /// Ends the race after the tick in favour of replica 0.
+        fn prefer_first(&mut self) {
+            self.write();
+            (0..2).for_each(|peer| self.answer(peer));
+        }
+
         fn is_committed(&self) -> bool {
             self.primary.slot(SLOT).commit == self.primary.slot(SLOT).last_seq
         }
@@ -251,8 +297,8 @@ mod tests {
                 trio.answer(faster);
                 assert!(trio.is_committed() && trio.send().is_empty(), "the commit position waits");
             }
-            assert!(trio.primary.primary.has_deferred());
-            trio.primary.primary.release_deferred();
+            assert!(trio.primary.primary.has_lazy());
+            trio.primary.primary.release_lazy();
             assert!(trio.primary.has_output());
             trio.settle();
             let last_seq = trio.primary.slot(SLOT).last_seq;
@@ -266,11 +312,77 @@ mod tests {
         trio.write();
         trio.answer(0);
         assert_eq!(trio.write(), [0]);
-        trio.primary.primary.release_deferred();
+        trio.primary.primary.release_lazy();
         trio.send();
         trio.answer(1);
         assert!(trio.is_committed());
         assert_eq!(trio.write(), [1]);
+    }
+
+    #[test]
+    fn lazy_frames_have_one_deadline_from_the_oldest_on() {
+        let mut trio = Trio::new(2);
+        assert_eq!(trio.deadline_ms(0), None);
+        trio.prefer_first();
+        for now_ms in 100..110 {
+            trio.write();
+            trio.answer(0);
+            assert_eq!(trio.deadline_ms(now_ms), Some(117));
+        }
+        trio.primary.primary.release_lazy();
+        assert_eq!(trio.deadline_ms(117), None);
+    }
+
+    #[test]
+    fn the_deadline_is_early_while_an_ack_is_later_than_usual() {
+        for (usual_ms, patience_ms) in [(0, 2), (3, 8)] {
+            let mut trio = Trio::new(2);
+            trio.prefer_first();
+            for now_ms in (0..1000).step_by(10) {
+                trio.write();
+                trio.deadline_ms(now_ms);
+                trio.answer(0);
+                trio.deadline_ms(now_ms + usual_ms);
+            }
+            trio.primary.primary.release_lazy();
+            trio.write();
+            assert_eq!(trio.deadline_ms(1000), Some(1000 + patience_ms));
+            trio.write();
+            assert_eq!(trio.deadline_ms(1001), Some(1000 + patience_ms), "the oldest record counts");
+            trio.answer(0);
+            assert_eq!(trio.deadline_ms(1002), Some(1017));
+        }
+    }
+
+    #[test]
+    fn the_deadline_is_early_while_the_own_log_is_late() {
+        let mut trio = Trio::new(2);
+        trio.prefer_first();
+        trio.is_own_disk_slow = true;
+        trio.write();
+        trio.answer(0);
+        assert!(!trio.is_committed(), "a lazy record counts for no copy");
+        assert_eq!(trio.deadline_ms(100), Some(102));
+        trio.primary.primary.release_lazy();
+        trio.send();
+        trio.answer(1);
+        assert!(trio.is_committed());
+    }
+
+    #[test]
+    fn an_iteration_may_stay_open_only_with_a_few_records_and_nothing_else() {
+        let mut trio = Trio::new(2);
+        trio.prefer_first();
+        assert!(!trio.primary.peers().has_only_records(), "it is empty");
+        run(&mut trio.primary, "SET {06S} v");
+        assert!(trio.primary.peers().has_only_records());
+        let shard = &mut trio.primary;
+        shard.primary.start_round(&mut shard.slots, SLOT, false);
+        assert!(!shard.peers().has_only_records(), "a read waits for the confirmation");
+
+        trio.settle();
+        run(&mut trio.primary, &format!("SET {{06S}} {}", "v".repeat(100_000)));
+        assert!(!trio.primary.peers().has_only_records());
     }
 
     #[test]
@@ -280,13 +392,15 @@ mod tests {
             trio.is_own_disk_slow = is_slow;
             for _ in 0..BUSY_RECORDS {
                 trio.write();
-                trio.primary.primary.release_deferred();
+                trio.primary.primary.release_lazy();
                 trio.settle();
                 assert!(trio.is_committed());
             }
             trio.primary.upkeep().tick_replication(NOW);
             trio.write();
             assert_eq!(trio.write().len(), receivers);
+            run(&mut trio.primary, "SET {06S} v");
+            assert_eq!(trio.primary.peers().has_only_records(), !is_slow, "no record waits for a slow disk");
         }
     }
 

@@ -211,17 +211,19 @@ impl Primary {
         record: &[u8],
     ) -> bool {
         let &RecordHeader { kind, slot, seq, .. } = header;
-        let mut deferrable = 0;
+        let mut lazy = 0;
         let mut is_filling = false;
         if kind == RecordKind::Effects {
             debug_assert!(
                 !is_closing_hand_over(lead) || is_planted(Bug::SkippedFreeze),
                 "a slot takes no write from its freeze until the outcome of its hand-over"
             );
-            (lead.effect_seq, deferrable) = (seq, self.deferrable_followers(config, lead));
+            lead.effect_seq = seq;
+            lazy = self.lazy_followers(config, lead);
         }
         self.batching.count_record();
-        for (position, &Follower { peer, attach, ref state, .. }) in lead.followers.iter().enumerate() {
+        for (position, follower) in lead.followers.iter_mut().enumerate() {
+            let Follower { peer, attach, ref state, .. } = *follower;
             if !matches!(state, FollowerState::InStep) {
                 is_filling |= matches!(state, FollowerState::Filling(_));
                 continue;
@@ -231,9 +233,16 @@ impl Primary {
             let before = link.out.len();
             link.send_record(FollowerId { slot, peer, attach }, seq, record);
             self.records_sent += 1;
-            if deferrable >> position & 1 == 1 {
-                link.batching.deferred_bytes += link.out.len() - before;
-            } else if deferrable != 0 {
+            let bytes = link.out.len() - before;
+            if lazy >> position & 1 == 1 {
+                link.batching.lazy_bytes += bytes;
+                if is_planted(Bug::LazyRecordCounts) {
+                    follower.acked = seq;
+                }
+                continue;
+            }
+            link.batching.record_bytes += bytes;
+            if lazy != 0 {
                 link.batching.last_chosen = link.sent;
             }
         }
@@ -306,7 +315,7 @@ impl Primary {
                 ToReplica::Commit { slot, epoch, seq }.encode(&mut peer.out);
                 // The holder of a read lease cannot answer for the changed keys until it has this.
                 if !self.grants.holders().any(|holder| holder == follower.peer) {
-                    peer.batching.deferred_bytes += peer.out.len() - before;
+                    peer.batching.lazy_bytes += peer.out.len() - before;
                 }
             }
         }

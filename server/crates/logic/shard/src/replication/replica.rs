@@ -275,6 +275,12 @@ impl Replica {
             && self.links.values().any(|link| !link.out.is_empty() || link.acked < link.received)
     }
 
+    /// Whether the primaries are owed nothing but acks.
+    #[inline]
+    pub(crate) fn owes_only_acks(&self) -> bool {
+        self.links.values().all(|link| link.out.is_empty())
+    }
+
     /// Acknowledges all that has arrived, and moves the bytes for the primaries to `answers`.
     #[inline]
     pub(crate) fn take_answers(&mut self, answers: &mut Vec<(LinkId, Vec<u8>)>) {

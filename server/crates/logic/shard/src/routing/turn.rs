@@ -14,6 +14,8 @@ use crate::{Shard, TurnOutput};
 
 /// Only a record of this size is searched for effects on keys that it also deletes.
 const PRUNED_BYTES_MIN: usize = 1 << 20;
+/// An iteration with more bytes of records gains little from further ones.
+const OPEN_BYTES_MAX: usize = 64 << 10;
 
 impl Peers<'_> {
     /// Gives `send` the bytes for each remote shard that follows. It must leave an empty buffer, which the next bytes use.
@@ -23,6 +25,24 @@ impl Peers<'_> {
         shard.primary.tell_commits(&shard.slots, &mut shard.turn);
         shard.memory.tell_growth(&shard.slots, &mut shard.primary);
         shard.primary.send_urgent(send);
+    }
+
+    /// When the driver must call [`Primary::release_lazy`](crate::replication::Primary::release_lazy). Ask after each iteration.
+    pub fn lazy_deadline_ns(&mut self, now_ns: u64) -> Option<u64> {
+        self.0.primary.lazy_deadline_ns(&self.0.turn, now_ns)
+    }
+
+    /// Whether the iteration's output is only a few records, which are of no use before this node's log is durable. The driver may then
+    /// leave the iteration open while its disk takes no further write.
+    #[inline]
+    pub fn has_only_records(&mut self) -> bool {
+        let shard = &mut *self.0;
+        shard.primary.tell_commits(&shard.slots, &mut shard.turn);
+        (1..=OPEN_BYTES_MAX).contains(&shard.turn_log_bytes())
+            && !shard.turn.needs_sync
+            && !shard.turn.has_requests()
+            && shard.primary.has_only_records_to_send()
+            && shard.replica.owes_only_acks()
     }
 
     /// As [`Self::send_with`], into a list.

@@ -26,8 +26,10 @@ const FILL_BYTES: usize = 256 << 10;
 /// A new journal.
 pub(super) struct Created<F> {
     pub(super) salt: u64,
-    /// One per thread, because the system reports a failed sync only once to each descriptor.
+    /// One per writer, because the system reports a failed sync only once to each descriptor.
     pub(super) descriptors: Vec<F>,
+    /// Their writes pass by the kernel's cache.
+    pub(super) is_direct: bool,
 }
 
 /// Creates a journal, durably. It is written in full, so that a later write changes nothing that the file system must record.
@@ -35,7 +37,7 @@ pub(super) fn create<S: Storage>(
     storage: &S,
     dir: &Path,
     bytes: u64,
-    threads: usize,
+    writers: usize,
 ) -> io::Result<Created<S::File>> {
     if !storage.has_room(dir, ROOM_JOURNALS_MIN * bytes) {
         return Err(io::ErrorKind::StorageFull.into());
@@ -45,18 +47,16 @@ pub(super) fn create<S: Storage>(
     let create = || {
         let file = storage.create_file(&draft)?;
         let descriptors: Vec<_> =
-            (0..threads).map(|_| storage.open_file(&draft)).collect::<io::Result<_>>()?;
-        for descriptor in &descriptors {
-            // Without direct I/O, a batch goes through the kernel's cache, which only takes longer.
-            let _ = descriptor.set_direct(true);
-        }
+            (0..writers).map(|_| storage.open_file(&draft)).collect::<io::Result<_>>()?;
+        // Without direct I/O, a batch goes through the kernel's cache, which only takes longer.
+        let is_direct = descriptors.iter().all(|descriptor| descriptor.set_direct(true).is_ok());
         let mut salt = [0; 8];
         storage.random(&mut salt)?;
         let salt = u64::from_le_bytes(salt);
         file.preallocate(bytes)?;
         fill(&descriptors[0], salt, bytes)?;
         publish_file(storage, &file, &draft, &path)?;
-        Ok(Created { salt, descriptors })
+        Ok(Created { salt, descriptors, is_direct })
     };
     create().inspect_err(|_| drop(storage.remove_file(&draft)))
 }

@@ -79,11 +79,13 @@ fn take_item<'a>(body: &mut &'a [u8]) -> Option<Item<'a>> {
 pub(super) struct Batch {
     blocks: Blocks,
     len: usize,
+    /// The blocks are zero from here on, or from `len` if that is greater.
+    stale_end: usize,
 }
 
 impl Batch {
     pub(super) fn new() -> Self {
-        Self { blocks: Blocks::new(BLOCK_BYTES), len: BATCH_HEADER_BYTES }
+        Self { blocks: Blocks::new(BLOCK_BYTES), len: BATCH_HEADER_BYTES, stale_end: 0 }
     }
 
     /// Its bytes so far, without the padding of the last block.
@@ -96,6 +98,7 @@ impl Batch {
         if self.blocks.bytes().len() > kept_bytes {
             *self = Self::new();
         }
+        self.stale_end = self.stale_end.max(self.len);
         self.len = BATCH_HEADER_BYTES;
     }
 
@@ -136,16 +139,21 @@ impl Batch {
         self.len += bytes.len();
     }
 
-    /// Completes the batch, and returns its blocks.
-    pub(super) fn encode(&mut self, salt: u64) -> &[u8] {
+    /// Its whole blocks.
+    pub(super) fn blocks(&self) -> &[u8] {
+        self.blocks.first(self.len.next_multiple_of(BLOCK_BYTES))
+    }
+
+    /// Completes its [blocks](Self::blocks).
+    pub(super) fn encode(&mut self, salt: u64) {
         let len = self.len;
-        let blocks = &mut self.blocks.bytes()[..len.next_multiple_of(BLOCK_BYTES)];
-        blocks[len..].fill(0);
+        let blocks = self.blocks.bytes();
+        blocks[len..self.stale_end.max(len)].fill(0);
+        self.stale_end = 0;
         blocks[..8].copy_from_slice(&salt.to_le_bytes());
         blocks[12..16].copy_from_slice(&(len as u32).to_le_bytes());
         let checksum = crc_fast::crc32_iscsi(&blocks[12..len]);
         blocks[8..12].copy_from_slice(&checksum.to_le_bytes());
-        blocks
     }
 }
 
@@ -160,7 +168,8 @@ mod tests {
         let mut batch = Batch::new();
         batch.add_write(PLACE, value.len(), value.chunks(1000));
         batch.add_durable(ShardId(1), 5, LogPosition(6));
-        let blocks = batch.encode(SALT);
+        batch.encode(SALT);
+        let blocks = batch.blocks();
         let mut file = encode_header(SALT, (BLOCK_BYTES + blocks.len()) as u64);
         file.resize(BLOCK_BYTES, 0);
         file.extend(blocks);
@@ -181,6 +190,17 @@ mod tests {
             file[at] ^= 0x10;
             assert_eq!(items(&file, SALT).count(), 0, "byte {at}");
             file[at] ^= 0x10;
+        }
+    }
+
+    #[test]
+    fn a_batch_has_nothing_of_an_earlier_one() {
+        let mut batch = Batch::new();
+        for bytes in [9000, 10, 5000, 300, 20] {
+            batch.add_write(PLACE, bytes, [&[7; 9000][..bytes]].into_iter());
+            batch.encode(SALT);
+            assert!(batch.blocks()[batch.len()..].iter().all(|byte| *byte == 0), "after {bytes} bytes");
+            batch.clear(usize::MAX);
         }
     }
 

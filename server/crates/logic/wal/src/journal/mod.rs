@@ -1,8 +1,11 @@
 //! The journal: one file that makes the latest writes of all of a node's logs durable, with one write to the device.
 //!
 //! A sync of a log that has grown also costs a commit of the file system, and each shard would pay for its own. So under
-//! `appendfsync always`, a log adds a copy of each write to the journal's open *batch*. Two threads write the batches into a ring
-//! whose blocks already exist. The logs are still synced twice a second, which frees the ring.
+//! `appendfsync always`, a log adds a copy of each write to the journal's open *batch*. The batches go into a ring whose blocks
+//! already exist. The logs are still synced twice a second, which frees the ring.
+//!
+//! The event loops [submit] the batches and collect their results, so a commit wakes no other thread. The journal's own [threads]
+//! write the batches where that does not work.
 //!
 //! The journal never makes anybody wait. A write that it does not take, because the write is large, the ring is full or there is no
 //! file, is made durable by a sync of its log. A start copies the journal into the logs, so nothing else knows its format.
@@ -11,11 +14,14 @@ mod file;
 mod format;
 mod pace;
 mod ring;
+mod submit;
+mod threads;
 
+use std::collections::VecDeque;
 use std::io;
 use std::ops::Range;
 use std::path::PathBuf;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock};
 use std::time::{Duration, Instant};
 
 use carousel_cluster::planted::{Bug, is_planted};
@@ -24,12 +30,16 @@ use carousel_protocol::ShardId;
 pub(crate) use self::file::{remove, replay};
 pub(crate) use self::format::Place;
 use self::format::{Batch, ITEM_HEADER_BYTES};
-use self::pace::{Pace, Step, WRITERS};
+pub use self::pace::NextBatch;
+use self::pace::Pace;
 use self::ring::{Covered, Placed, Ring};
-use crate::background::{self, Share};
+pub use self::submit::Submitter;
+use self::submit::{Queue, Streak};
+use crate::disk_turns::DiskTurns;
 use crate::record::LogPosition;
+use crate::storage::Storage;
 use crate::storage::blocks::BLOCK_BYTES;
-use crate::storage::{Storage, StorageFile, write_all_at};
+use crate::storage::write_queue::Write;
 use crate::sync::{Progress, SyncTimer};
 
 /// The length of a journal.
@@ -38,10 +48,8 @@ pub(crate) const JOURNAL_BYTES: u64 = 8 << 20;
 const WRITES_PER_JOURNAL_MIN: u64 = 32;
 /// A batch has at most this part of the journal.
 const BATCHES_PER_JOURNAL_MIN: u64 = 8;
-/// A thread keeps a buffer of up to this size for its next batch.
+/// A buffer of up to this size is kept for a later batch.
 const KEPT_BYTES: usize = 128 << 10;
-/// The pause after a failure to create the file.
-const CREATION_PAUSE: Duration = Duration::from_secs(30);
 
 /// What a journal is made from.
 pub(crate) struct JournalOptions<S> {
@@ -61,27 +69,58 @@ pub(crate) struct JournaledLog {
 /// The journal of one generation of logs. Its file and threads begin with the first write, and the threads end when it is dropped.
 pub struct Journal<S: Storage>(Arc<Shared<S>>);
 
-struct Shared<S> {
+struct Shared<S: Storage> {
     options: JournalOptions<S>,
     /// By shard.
     logs: Vec<JournaledLog>,
     state: Mutex<State>,
-    has_batch: Condvar,
+    /// Wakes a thread.
+    has_work: Condvar,
+    /// Set when the file is created, if event loops can submit writes to it.
+    queue: OnceLock<Queue<S::File>>,
+    turns: Arc<DiskTurns>,
     /// What the times of [`Pace`] count from.
     clock: Instant,
 }
 
 struct State {
     phase: Phase,
+    /// That of the file, once it is open.
+    salt: u64,
     ring: Ring,
     open: Batch,
     /// What `open` covers.
     covered: Vec<Covered>,
+    /// Empty batches, for their memory.
+    spare: Vec<Batch>,
     pace: Pace,
-    /// The threads that wait for a write.
-    idle_writers: usize,
-    /// A thread has been woken for the open batch, or will wake by itself.
-    is_writer_coming: bool,
+    streak: Streak,
+    /// An event loop has left the open batch to the threads.
+    is_for_threads: bool,
+    /// Batches whose submission the kernel has refused, for the threads.
+    refused: VecDeque<Sealed>,
+    /// The threads that wait for work.
+    idle_threads: usize,
+    /// When the first of them wakes by itself.
+    thread_wakes_at: Option<Duration>,
+}
+
+/// A batch that has its place in the ring.
+struct Sealed {
+    batch: Batch,
+    placed: Placed,
+    began: Duration,
+}
+
+impl Write for Sealed {
+    fn bytes(&self) -> &[u8] {
+        self.batch.blocks()
+    }
+
+    fn offset(&self) -> u64 {
+        // The first block is the header.
+        (1 + self.placed.block) * BLOCK_BYTES as u64
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -111,19 +150,26 @@ impl<S: Storage> Journal<S> {
         logs.iter().for_each(|log| log.progress.set_timer(&options.timer));
         let state = State {
             phase: Phase::Unused,
+            salt: 0,
             // The first block is the header.
             ring: Ring::new(options.bytes / BLOCK_BYTES as u64 - 1),
             open: Batch::new(),
             covered: Vec::new(),
+            spare: Vec::new(),
             pace: Pace::default(),
-            idle_writers: 0,
-            is_writer_coming: false,
+            streak: Streak::default(),
+            is_for_threads: false,
+            refused: VecDeque::new(),
+            idle_threads: 0,
+            thread_wakes_at: None,
         };
         let shared = Shared {
             options,
             logs,
             state: Mutex::new(state),
-            has_batch: Condvar::new(),
+            has_work: Condvar::new(),
+            queue: OnceLock::new(),
+            turns: Arc::default(),
             clock: Instant::now(),
         };
         Self(Arc::new(shared))
@@ -144,9 +190,7 @@ impl<S: Storage> Journal<S> {
         let mut state = shared.lock();
         if state.phase == Phase::Unused {
             state.phase = Phase::Creating;
-            let shared = shared.clone();
-            // Without the thread, the logs go on syncing.
-            let _ = background::spawn("journal-0".into(), Share::Equal, move || shared.create_and_write());
+            shared.start_threads();
         }
         if state.phase != Phase::Open || !shared.has_room(&mut state, ITEM_HEADER_BYTES + bytes as usize) {
             return false;
@@ -160,14 +204,9 @@ impl<S: Storage> Journal<S> {
         true
     }
 
-    /// Has the open batch written: now if a thread is free, or else by the next that is. Call it after the writes to all logs.
-    pub fn submit(&self) {
-        let mut state = self.0.lock();
-        if !state.covered.is_empty() && state.idle_writers > 0 && !state.is_writer_coming {
-            state.is_writer_coming = true;
-            drop(state);
-            self.0.has_batch.notify_one();
-        }
+    /// What lets other work on the disk take turns with its batches.
+    pub fn turns(&self) -> Arc<DiskTurns> {
+        self.0.turns.clone()
     }
 
     /// Whether it takes writes.
@@ -180,14 +219,14 @@ impl<S: Storage> Journal<S> {
     #[cfg(test)]
     pub(crate) fn is_quiet(&self) -> bool {
         let state = self.0.lock();
-        state.pace.is_quiet() && state.ring.is_idle()
+        state.pace.is_quiet() && state.ring.in_flight() == 0
     }
 
     /// Whether no batch is open or in flight.
     #[cfg(test)]
     pub(crate) fn is_idle(&self) -> bool {
         let state = self.0.lock();
-        state.covered.is_empty() && state.ring.is_idle()
+        state.covered.is_empty() && state.ring.in_flight() == 0
     }
 }
 
@@ -198,7 +237,7 @@ impl<S: Storage> Shared<S> {
 
     fn close(&self) {
         self.lock().phase = Phase::Closed;
-        self.has_batch.notify_all();
+        self.has_work.notify_all();
     }
 
     fn progress_of(&self, shard: ShardId) -> &Progress {
@@ -213,133 +252,69 @@ impl<S: Storage> Shared<S> {
             && state.ring.has_room(bytes.div_ceil(BLOCK_BYTES) as u64)
     }
 
-    /// The first thread, which starts the others.
-    fn create_and_write(self: Arc<Self>) {
-        let Some(file::Created { salt, mut descriptors }) = self.create() else { return };
-        let own = descriptors.pop().expect("one per thread");
-        for (number, descriptor) in (1..).zip(descriptors) {
-            let shared = self.clone();
-            let write = move || shared.write_batches(&descriptor, salt);
-            // Fewer threads only have fewer batches in flight.
-            let _ = background::spawn(format!("journal-{number}"), Share::Equal, write);
-        }
-        if let mut state = self.lock()
-            && state.phase == Phase::Creating
-        {
-            state.phase = Phase::Open;
-        }
-        self.write_batches(&own, salt);
-    }
-
-    /// Tries until there is a file. `None` if the journal is closed first.
-    fn create(&self) -> Option<file::Created<S::File>> {
-        let JournalOptions { storage, dir, bytes, .. } = &self.options;
-        if storage.copies_on_write(dir) {
-            // There an overwrite costs as much as an append, and fails on a full disk.
-            return None;
-        }
-        let mut has_warned = false;
-        loop {
-            let error = match file::create(storage, dir, *bytes, WRITERS) {
-                Ok(created) => return Some(created),
-                Err(error) => error,
-            };
-            let state = self.lock();
-            if state.phase == Phase::Creating && !std::mem::replace(&mut has_warned, true) {
-                tracing::warn!(%error, "cannot create the journal: writes are as durable without it, but slower");
-            }
-            let is_wanted = |state: &mut State| state.phase == Phase::Creating;
-            let waited = self.has_batch.wait_timeout_while(state, CREATION_PAUSE, is_wanted);
-            if !waited.is_ok_and(|(_, wait)| wait.timed_out()) {
-                return None;
-            }
-        }
-    }
-
-    fn write_batches(&self, file: &S::File, salt: u64) {
-        let mut batch = Batch::new();
-        let mut advanced = Vec::new();
-        while let Some(placed) = self.next_batch(&mut batch) {
-            let is_early = is_planted(Bug::AckBeforeBatch);
-            if is_early {
-                self.complete(placed, Duration::ZERO, &mut advanced);
-            }
-            let offset = (1 + placed.block) * BLOCK_BYTES as u64;
-            let blocks = batch.encode(salt);
-            let began = Instant::now();
-            if let Err(error) = write_all_at(file, blocks, offset).and_then(|()| file.sync_data()) {
-                return self.fail(&error);
-            }
-            let took = began.elapsed();
-            if !is_early {
-                self.complete(placed, took, &mut advanced);
-            }
-            self.options.timer.record(took);
-            batch.clear(KEPT_BYTES);
-        }
-    }
-
-    /// Waits for a batch, and exchanges it for the empty `batch`. `None` if the journal is closed.
-    fn next_batch(&self, batch: &mut Batch) -> Option<Placed> {
-        let mut state = self.lock();
-        while state.phase != Phase::Closed {
-            let has_writes = !state.covered.is_empty();
-            let has_batch_in_flight = !state.ring.is_idle();
-            let timeout = match state.pace.step(self.clock.elapsed(), has_writes, has_batch_in_flight) {
-                Step::WriteEmpty
-                    if self.unsynced_logs().next().is_none() || !self.has_room(&mut state, 0) =>
-                {
-                    None
-                }
-                Step::Write | Step::WriteEmpty => return Some(self.seal(&mut state, batch)),
-                Step::WriteAfter(pause) => {
-                    state.is_writer_coming = true;
-                    Some(pause)
-                }
-                Step::Wait(timeout) => timeout,
-            };
-            state.idle_writers += 1;
-            state = match timeout {
-                Some(timeout) => self.has_batch.wait_timeout(state, timeout).ok()?.0,
-                None => self.has_batch.wait(state).ok()?,
-            };
-            state.idle_writers -= 1;
-        }
-        None
-    }
-
     /// The logs that are durable only with the journal.
     fn unsynced_logs(&self) -> impl Iterator<Item = (ShardId, &JournaledLog)> {
         let logs = (0..).map(ShardId).zip(&self.logs);
         logs.filter(|(_, log)| log.progress.durable() > log.progress.synced())
     }
 
-    fn seal(&self, state: &mut State, batch: &mut Batch) -> Placed {
-        std::mem::swap(&mut state.open, batch);
-        state.is_writer_coming = false;
+    /// Ends the open batch, which must then be written and [finished](Self::finish).
+    fn seal(&self, state: &mut State, now: Duration) -> Sealed {
+        let next = state.spare.pop().unwrap_or_else(Batch::new);
+        let mut batch = std::mem::replace(&mut state.open, next);
+        state.is_for_threads = false;
         for (shard, log) in self.unsynced_logs() {
             batch.add_durable(shard, log.salt, log.progress.durable());
         }
+        batch.encode(state.salt);
         let covered = std::mem::take(&mut state.covered);
-        state.ring.place(batch.len().div_ceil(BLOCK_BYTES) as u64, covered)
+        if !covered.is_empty() {
+            state.pace.begin(now);
+        }
+        let placed = state.ring.place(batch.len().div_ceil(BLOCK_BYTES) as u64, covered);
+        if is_planted(Bug::AckBeforeBatch) {
+            let mut advanced = Vec::new();
+            self.count(state, placed, &mut advanced);
+            self.announce(&mut advanced);
+        }
+        Sealed { batch, placed, began: now }
     }
 
-    /// Advances the durable positions, and tells the logs' owners. `advanced` is an empty list for that.
-    fn complete(&self, batch: Placed, took: Duration, advanced: &mut Vec<ShardId>) {
+    /// Takes the result of a batch's write. Adds the shards whose durable positions may have advanced to `advanced`.
+    fn finish(&self, mut sealed: Sealed, written: io::Result<()>, advanced: &mut Vec<ShardId>) {
+        if let Err(error) = written {
+            return self.fail(&error);
+        }
+        let took = self.clock.elapsed().saturating_sub(sealed.began);
+        sealed.batch.clear(KEPT_BYTES);
         let mut state = self.lock();
         state.pace.record(took);
+        state.spare.push(sealed.batch);
+        self.count(&mut state, sealed.placed, advanced);
+        let needs_syncs = state.ring.take_need_for_syncs();
+        drop(state);
+        self.options.timer.record(took);
+        if !advanced.is_empty() {
+            self.turns.count_batch();
+        }
+        if needs_syncs {
+            self.logs.iter().for_each(|log| log.progress.request_sync(log.progress.written()));
+        }
+    }
+
+    /// Advances the durable positions over a batch that is on stable storage.
+    fn count(&self, state: &mut State, batch: Placed, advanced: &mut Vec<ShardId>) {
         state.ring.complete(batch, |part| {
             self.progress_of(part.shard).add_journaled(part.range.clone());
             if !advanced.contains(&part.shard) {
                 advanced.push(part.shard);
             }
         });
-        let needs_syncs = state.ring.take_need_for_syncs();
-        drop(state);
+    }
+
+    /// Tells the logs' owners, and empties the list.
+    fn announce(&self, advanced: &mut Vec<ShardId>) {
         advanced.drain(..).for_each(|shard| self.progress_of(shard).announce_journaled());
-        if needs_syncs {
-            self.logs.iter().for_each(|log| log.progress.request_sync(log.progress.written()));
-        }
     }
 
     /// A failed write to the journal is a failed sync of every log.

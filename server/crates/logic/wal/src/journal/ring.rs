@@ -80,9 +80,9 @@ impl Ring {
         Placed { block: start % self.blocks, end: self.head }
     }
 
-    /// Whether no batch is being written.
-    pub(super) fn is_idle(&self) -> bool {
-        self.in_flight.is_empty()
+    /// The batches that do not count yet.
+    pub(super) fn in_flight(&self) -> usize {
+        self.in_flight.len()
     }
 
     /// A batch is on stable storage. It counts once all earlier ones are. Gives `count` what counts from now on, in order.
@@ -138,9 +138,9 @@ mod tests {
         let [first, second, third] = [1, 2, 3].map(|end| place(&mut ring, 1, end));
         assert_eq!(complete(&mut ring, second), []);
         assert_eq!(complete(&mut ring, first), [1, 2]);
-        assert!(!ring.is_idle());
+        assert_eq!(ring.in_flight(), 1);
         assert_eq!(complete(&mut ring, third), [3]);
-        assert!(ring.is_idle());
+        assert_eq!(ring.in_flight(), 0);
     }
 
     #[test]

@@ -1,5 +1,7 @@
 //! The file and thread operations of Linux. Elsewhere they fail or do nothing, and their callers manage without them.
 
+pub(crate) mod aio;
+
 pub(crate) use system::*;
 
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
@@ -53,6 +55,19 @@ mod system {
         fcntl_setfl(file, flags)
     }
 
+    /// Whether no other descriptor or mapping of any process has the file. Only then does the kernel grant a write lease.
+    pub fn is_only_user(file: &File) -> bool {
+        const F_SETSIG: libc::c_int = 10;
+        let descriptor = file.as_raw_fd();
+        // SAFETY: the calls touch no memory of this process, and the descriptor is open while `file` is.
+        unsafe {
+            // Whoever opens a leased file sends its holder a signal. The usual one would end the process, and this one is ignored.
+            libc::fcntl(descriptor, F_SETSIG, libc::SIGURG) == 0
+                && libc::fcntl(descriptor, libc::F_SETLEASE, libc::F_WRLCK) == 0
+                && libc::fcntl(descriptor, libc::F_SETLEASE, libc::F_UNLCK) == 0
+        }
+    }
+
     pub fn stop_read_ahead(file: &File) -> Result<()> {
         fadvise(file, 0, None, Advice::Random)
     }
@@ -91,6 +106,10 @@ mod system {
 
     pub fn set_direct(_: &File, _is_direct: bool) -> Result<()> {
         Err(Errno::NOSYS)
+    }
+
+    pub fn is_only_user(_: &File) -> bool {
+        false
     }
 
     pub fn stop_read_ahead(_: &File) -> Result<()> {

@@ -17,6 +17,10 @@ impl Blocks {
         Self { memory, start }
     }
 
+    pub(crate) fn first(&self, bytes: usize) -> &[u8] {
+        &self.memory[self.start..][..bytes]
+    }
+
     pub(crate) fn bytes(&mut self) -> &mut [u8] {
         let end = self.memory.len() - BLOCK_BYTES + self.start;
         &mut self.memory[self.start..end]

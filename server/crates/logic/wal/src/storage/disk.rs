@@ -3,13 +3,16 @@
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, IoSlice};
 use std::ops::Deref;
+use std::os::fd::{AsFd as _, BorrowedFd};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use rustix::fs::FlockOperation;
 use rustix::io::Errno;
 
-use super::{Storage, StorageFile, space, write_all_at};
+use super::{Storage, StorageFile, parent_of, space, write_all_at};
 use crate::background::{give_way, gives_way};
+use crate::disk_turns::{takes_turns, truncate_in_turns};
 use crate::{platform, private};
 
 /// The real file system.
@@ -108,6 +111,10 @@ impl StorageFile for DiskFile {
     fn set_direct(&self, is_direct: bool) -> io::Result<()> {
         Ok(platform::set_direct(&self.0, is_direct)?)
     }
+
+    fn descriptor(&self) -> Option<BorrowedFd<'_>> {
+        Some(self.0.as_fd())
+    }
 }
 
 impl Storage for DiskStorage {
@@ -165,7 +172,13 @@ impl Storage for DiskStorage {
             // Whatever is wrong with the file, its removal says.
             let _ = uncache_in_steps(path);
         }
-        fs::remove_file(path)
+        let kept_open = takes_turns().then(|| self.open_file(path).ok()).flatten();
+        fs::remove_file(path)?;
+        if let Some(file) = kept_open {
+            // If this fails, closing the file frees the rest.
+            let _ = free_in_turns(&file, parent_of(path));
+        }
+        Ok(())
     }
 
     fn remove_dir(&self, path: &Path) -> io::Result<()> {
@@ -220,6 +233,18 @@ impl Storage for DiskStorage {
         let text = platform::boot_id()?;
         Some(text.trim().to_owned()).filter(|id| !id.is_empty())
     }
+}
+
+/// Frees the blocks of a file that has been removed from `dir`. Closing it would free them all at once.
+fn free_in_turns(file: &DiskFile, dir: &Path) -> io::Result<()> {
+    let metadata = file.0.metadata()?;
+    // A reader of the log may still have it, or an operator who is copying the directory.
+    if metadata.nlink() > 0 || !platform::is_only_user(&file.0) {
+        return Ok(());
+    }
+    // No crash may bring back its name with a part of its content.
+    DiskStorage.sync_dir(dir)?;
+    truncate_in_turns(file, metadata.len(), 0)
 }
 
 /// Frees what the kernel's cache has of a file. Its removal does that at once, which takes 10 ms for a segment of a log.

@@ -6,6 +6,7 @@
 use std::fmt::Debug;
 use std::io::{self, IoSlice};
 use std::ops::Deref;
+use std::os::fd::BorrowedFd;
 use std::path::{Path, PathBuf};
 
 use crate::background::give_way;
@@ -20,6 +21,7 @@ mod mount;
 pub mod read_fault;
 #[allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "it uses the disk")]
 pub mod space;
+pub(crate) mod write_queue;
 
 /// A file open for writing. Shared between the shard that writes it and the thread that syncs it.
 pub trait StorageFile: Debug + Send + Sync + 'static {
@@ -46,6 +48,11 @@ pub trait StorageFile: Debug + Send + Sync + 'static {
     /// Whether what is written from now on passes by the kernel's cache. If so, memory, offset and length of each write must be
     /// multiples of a block; an error of the kind [`io::ErrorKind::InvalidInput`], here or of the write, says that it cannot be.
     fn set_direct(&self, is_direct: bool) -> io::Result<()>;
+
+    /// Its descriptor, if it is a file of the operating system.
+    fn descriptor(&self) -> Option<BorrowedFd<'_>> {
+        None
+    }
 }
 
 /// A file system, a source of randomness and the identity of the running kernel.

@@ -103,13 +103,18 @@ impl Node {
         }
         wait_until("the journal opens", || self.journal().is_open());
         self.logs[0].sync().unwrap();
-        self.journal().submit();
+        self.submit();
         wait_until("no batch is left", || self.journal().is_idle());
         self
     }
 
     fn journal(&self) -> &Journal<MemoryStorage> {
         self.logs[0].journal().unwrap()
+    }
+
+    fn submit(&self) {
+        let later = self.journal().submit(Submitter { thread: ShardId(0), doorbell: None });
+        assert_eq!(later, None, "the threads take the batch");
     }
 
     fn write(&mut self, shard: usize, count: u64) {
@@ -119,7 +124,7 @@ impl Node {
     }
 
     fn commit(&self) {
-        self.journal().submit();
+        self.submit();
         let is_durable = |log: &Log<_>| log.progress().durable() == log.position();
         wait_until("all writes are durable", || self.logs.iter().all(is_durable));
     }
@@ -173,7 +178,7 @@ fn the_writes_of_all_shards_share_one_sync() {
     let syncs = node.storage.syncs();
     let before = node.acknowledged();
     (0..SHARDS.into()).for_each(|shard| node.write(shard, 1));
-    node.journal().submit();
+    node.submit();
     assert_eq!(node.acknowledged(), before, "nothing counts before the sync");
     node.storage.change_faults(|faults| faults.hold_syncs = false);
     node.commit();
@@ -195,7 +200,7 @@ fn no_power_loss_takes_a_durable_write() {
                     0 => node.write(shard, LARGE_WRITE_RECORDS),
                     1 | 2 => drop(node.logs[shard].sync().unwrap()),
                     3..8 => {
-                        node.journal().submit();
+                        node.submit();
                         std::thread::sleep(Duration::from_micros(random.u64(..100)));
                     }
                     _ => node.write(shard, random.u64(1..4)),
@@ -230,7 +235,7 @@ fn a_small_write_waits_for_the_sync_of_a_large_one_before_it() {
     node.write(1, LARGE_WRITE_RECORDS);
     node.write(1, 1);
     node.write(2, 1);
-    node.journal().submit();
+    node.submit();
     wait_until("the batch is durable", || node.acknowledged()[2] == 1);
     assert_eq!(node.acknowledged()[1], 0);
     node.logs[1].sync().unwrap();
@@ -244,7 +249,7 @@ fn a_full_ring_takes_no_write_until_the_logs_are_synced() {
     let batches = (JOURNAL_BYTES / 4096) as usize;
     for _ in 0..2 * batches {
         node.write(1, 1);
-        node.journal().submit();
+        node.submit();
         wait_until("the write has a batch of its own, or none", || node.journal().is_idle());
     }
     assert!((batches / 3..batches).contains(&node.acknowledged()[1]), "{:?}", node.acknowledged());
@@ -305,7 +310,7 @@ fn a_failed_write_to_the_journal_stops_every_log() {
     let before = node.acknowledged();
     node.storage.change_faults(|faults| faults.fail_syncs = true);
     node.write(1, 1);
-    node.journal().submit();
+    node.submit();
     wait_until("all logs fail", || node.logs.iter().all(|log| log.progress().has_failed()));
     assert_eq!(node.acknowledged(), before);
 }

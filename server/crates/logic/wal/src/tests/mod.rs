@@ -7,6 +7,8 @@ mod directory;
 mod full;
 mod journal;
 mod spare;
+#[cfg(all(target_os = "linux", not(feature = "portable")))]
+mod submitting;
 mod syncing;
 mod transfers;
 

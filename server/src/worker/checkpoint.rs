@@ -279,6 +279,7 @@ async fn walk(
             break last;
         }
     };
+    writing.is_outgrown.store(false, Ordering::Relaxed);
     let end = match (extent, moment) {
         (Some(extent), _) => {
             // The log must contain everything in the checkpoint before that is published.

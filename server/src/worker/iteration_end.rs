@@ -129,6 +129,7 @@ impl ShardHandle {
             self.flush_lane(lane);
         }
         // Last, so that all shards share a batch, and the replicas, whose way is longer, get their records first.
+        self.release_mutex();
         self.rounds.finish(self.id, hold);
         has_more
     }
@@ -178,6 +179,10 @@ impl ShardGuard<'_> {
     /// Sends and logs the iteration's records. The mutex keeps the iterations in order. Returns whether more work is ready.
     fn end_iteration(&mut self) -> bool {
         let handle = self.handle;
+        if self.core.is_turn_idle() && !self.durability.has_requests() {
+            self.send_to_replicas();
+            return false;
+        }
         let mut output = handle.iteration_end.output.take().unwrap_or_default();
         self.core.end_turn_into(&mut output);
         self.send_to_replicas();

@@ -121,7 +121,7 @@ impl ShardHandle {
         (first..self.shard_count.min(first + LANE_SHARDS)).map(ShardId)
     }
 
-    /// The thread that the journal's threads tell when a shard's writes are durable. The lane's reader also gets their acks, and one wake-up of it
+    /// The thread that the journal tells when a shard's writes are durable. The lane's reader also gets their acks, and one wake-up of it
     /// serves all shards. A lone node has no acks, and this thread has the clients.
     pub(super) fn thread_for_commits(&self, shard: ShardId) -> ShardId {
         if self.has_other_members() { self.lane_of(shard).reader() } else { self.id }

@@ -19,7 +19,7 @@ pub enum Message {
     Flush,
     /// A remote primary has opened a link to the shard.
     Link(carousel_lane::Link),
-    /// A thread of the journal has made writes to this shard's log durable.
+    /// The journal has made writes to this shard's log durable.
     Journaled(ShardId),
     /// It may be this thread's turn to run scripts.
     ScriptTurn,

@@ -35,6 +35,8 @@ pub(super) struct Rounds {
     due_ns: Cell<Option<u64>>,
     /// The open batch may have writes of this thread.
     must_submit: Cell<bool>,
+    /// Since when that batch has found all places taken, and this thread has collected nothing.
+    blocked_since_ns: Cell<Option<u64>>,
 }
 
 /// Allows holding iterations up to this time.
@@ -54,6 +56,7 @@ impl Rounds {
             held_since_ns: Cell::new(None),
             due_ns: Cell::new(None),
             must_submit: Cell::new(false),
+            blocked_since_ns: Cell::new(None),
         }
     }
 
@@ -121,12 +124,18 @@ impl Rounds {
     /// Returns when to try again.
     fn submit(&self, thread: ShardId) -> Option<u64> {
         let submitter = Submitter { thread, doorbell: self.doorbell.as_ref().map(AsFd::as_fd) };
-        let wait_ns = match self.journal.borrow().upgrade()?.submit(submitter)? {
-            NextBatch::Now => 0,
-            NextBatch::After(wait) => wait.as_nanos() as u64,
-            NextBatch::AfterCompletion => COLLECT_NS,
-        };
-        Some(clock::now_ns() + wait_ns)
+        let blocked_since_ns = self.blocked_since_ns.take();
+        let next = self.journal.borrow().upgrade()?.submit(submitter)?;
+        let now_ns = clock::now_ns();
+        Some(match next {
+            NextBatch::Now => now_ns,
+            NextBatch::After(wait) => now_ns + wait.as_nanos() as u64,
+            NextBatch::AfterCompletion => {
+                let since_ns = blocked_since_ns.unwrap_or(now_ns);
+                self.blocked_since_ns.set(Some(since_ns));
+                since_ns + COLLECT_NS
+            }
+        })
     }
 }
 
@@ -142,8 +151,9 @@ impl ShardGuard<'_> {
 impl ShardHandle {
     /// Takes the journal's completed batches. `advanced` is an empty list for that.
     pub(super) fn collect_batches(&self, advanced: &mut Vec<ShardId>) {
+        self.rounds.blocked_since_ns.set(None);
         let Some(journal) = self.rounds.journal.borrow().upgrade() else { return };
-        journal.take_completed(advanced);
+        journal.take_completed(self.id, advanced);
         advanced.drain(..).for_each(|shard| self.schedule_end(shard));
         // Other threads may have left writes in the open batch.
         self.rounds.must_submit.set(true);

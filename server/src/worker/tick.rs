@@ -10,6 +10,7 @@ use carousel_runtime::current;
 use carousel_shard::Shard;
 use carousel_wal::Cut;
 
+use super::log_writer::LogWriter;
 use super::peer::REVIEW_PAUSE;
 use super::publishing::Publisher;
 use super::{ShardGuard, ShardHandle, ToRouter};
@@ -191,6 +192,8 @@ pub(super) async fn tick_loop(handle: Rc<ShardHandle>) {
         // A thread that has stalled may have left input or output of this shard.
         if handle.has_other_members() {
             handle.enter_own().receive(None);
+        } else if handle.enter_own().log.as_ref().is_some_and(LogWriter::has_waiting) {
+            handle.schedule_end(handle.id);
         }
     }
 }

@@ -4,12 +4,12 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
 import pytest
-from stalls import make_stallable, stalled
 
 import harness
 import healing
 from harness import eventually
 from ports import Client, ask, info
+from stalls import make_stallable, stalled
 
 pytestmark = pytest.mark.usefixtures("remove_nodes")
 

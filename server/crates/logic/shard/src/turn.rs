@@ -153,6 +153,49 @@ pub struct TurnOutput {
     pub more: bool,
 }
 
+impl TurnOutput {
+    /// Whether it leaves nothing to do, apart from `to_replicas`.
+    pub(crate) fn is_empty(&self) -> bool {
+        let Self {
+            turn: _,
+            to_replicas: _,
+            dial,
+            set_aside,
+            log,
+            needs_sync,
+            to_primaries,
+            changes,
+            quorum_held,
+            no_room,
+            evicting,
+            wants_indexing,
+            log_reads,
+            can_send_bulk,
+            can_grant,
+            more,
+        } = self;
+        let lengths = [
+            dial.len(),
+            set_aside.len(),
+            log.len(),
+            to_primaries.len(),
+            changes.len(),
+            evicting.len(),
+            log_reads.len(),
+        ];
+        let flags = [
+            *needs_sync,
+            quorum_held.is_some(),
+            no_room.is_some(),
+            *wants_indexing,
+            *can_send_bulk,
+            *can_grant,
+            *more,
+        ];
+        lengths.iter().all(|len| *len == 0) && !flags.contains(&true)
+    }
+}
+
 impl Turn {
     /// Nothing was logged in it.
     pub(crate) fn is_empty(&self) -> bool {
@@ -231,6 +274,10 @@ impl Turn {
             || self.quorum_held.is_some()
             || self.more
             || self.wants_indexing
+            || self.needs_sync
+            || self.can_grant
+            || self.no_room.is_some()
+            || !self.set_aside.is_empty()
     }
 
     /// Bytes of records that wait for the end of the turn.

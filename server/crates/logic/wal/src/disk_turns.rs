@@ -12,11 +12,11 @@ use std::time::{Duration, Instant};
 
 use crate::storage::StorageFile;
 
-/// The longest wait for a batch. So the work goes on at 64 MB/s or more, if the disk allows that.
-const WAIT_MAX: Duration = Duration::from_millis(4);
+/// The longest wait for a batch. So the work goes on at about 100 MB/s or more, if the disk allows that.
+const WAIT_MAX: Duration = Duration::from_millis(2);
 const POLL_PAUSE: Duration = Duration::from_micros(400);
 /// The journal counts as in use for so long after a batch.
-const IN_USE: Duration = Duration::from_millis(100);
+const IN_USE: Duration = Duration::from_millis(20);
 /// A step frees this much of a file. A file system that discards freed blocks takes about a millisecond for it.
 const FREED_BYTES: u64 = 1 << 20;
 

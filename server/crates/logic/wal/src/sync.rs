@@ -172,7 +172,7 @@ impl Progress {
         self.advance_durable(|prefix| prefix.add_journaled(range));
     }
 
-    /// Sets what the journal's threads call when they may have advanced the durable position. The first call counts.
+    /// Sets what the journal calls when the durable position may have advanced without its owner's knowledge. The first call counts.
     pub fn on_journaled(&self, call: impl Fn() + Send + Sync + 'static) {
         self.hooks.on_journaled.get_or_init(|| Box::new(call));
     }

@@ -171,10 +171,7 @@ impl Primary {
     #[inline]
     pub(crate) fn send_urgent(&mut self, mut send: impl FnMut(PeerIndex, &mut Vec<u8>)) {
         // The race after a tick ends once an iteration's records have gone to all replicas.
-        if self.batching.is_racing && self.batching.records > 0 {
-            self.batching.is_racing = false;
-            self.batching.deadline.restart();
-        }
+        self.batching.is_racing &= self.batching.records == 0;
         for peer in 0..self.peers.len() {
             if self.is_urgent(peer) {
                 let link = &mut self.peers[peer];
@@ -352,6 +349,17 @@ mod tests {
             trio.answer(0);
             assert_eq!(trio.deadline_ms(1002), Some(1017));
         }
+    }
+
+    #[test]
+    fn the_third_copy_gets_its_records_at_once_when_the_link_to_the_second_ends() {
+        let mut trio = Trio::new(2);
+        trio.prefer_first();
+        assert_eq!(trio.write(), [0]);
+        trio.primary.peers().link_down(0);
+        assert_eq!(trio.send(), [1]);
+        trio.answer(1);
+        assert!(trio.is_committed());
     }
 
     #[test]

@@ -29,6 +29,8 @@ impl Peers<'_> {
         shard.memory.forget_room(peer);
         shard.primary.set_log_full(peer, false);
         shard.primary.peers[peer].reset();
+        // Replies may now wait for the records that were lazy.
+        shard.primary.release_lazy();
         shard.primary.grants.note_link_down(peer);
         for index in 0..shard.slots.len() {
             let Some(replication) = shard.slots[index].replication.as_mut() else { continue };

@@ -39,7 +39,6 @@ impl Peers<'_> {
         let shard = &mut *self.0;
         shard.primary.tell_commits(&shard.slots, &mut shard.turn);
         (1..=OPEN_BYTES_MAX).contains(&shard.turn_log_bytes())
-            && !shard.turn.needs_sync
             && !shard.turn.has_requests()
             && shard.primary.has_only_records_to_send()
             && shard.replica.owes_only_acks()
@@ -170,6 +169,18 @@ impl Shard {
         TurnOutput { to_replicas: self.peers().take_sends(), ..output }
     }
 
+    /// Whether [`Self::end_turn_into`] would have no output, as after most acks and syncs. The driver may then skip it, and the log.
+    #[inline]
+    pub fn is_turn_idle(&self) -> bool {
+        let has_records = !self.turn.is_empty() || self.effects.has_changes();
+        let has_steps = self.feed.is_on()
+            || self.changes.has_work()
+            || self.transfers.has_throttle_changes()
+            || self.primary.may_have_bulk()
+            || self.primary.has_transfers_in_flight();
+        !(has_records || has_steps || self.turn.has_requests() || self.replica.has_answers())
+    }
+
     /// As [`Self::end_turn`], into an output whose lists are empty. [`Peers::send_with`] must follow at once.
     pub fn end_turn_into(&mut self, output: &mut TurnOutput) {
         /// Both lists keep their memory.
@@ -180,6 +191,7 @@ impl Shard {
             }
         }
 
+        let was_idle = cfg!(debug_assertions) && self.is_turn_idle();
         self.turn.more = false;
         self.queue_removal_events();
         self.transfers.apply_throttles(&mut context!(self));
@@ -216,6 +228,7 @@ impl Shard {
         output.more = turn.more;
         output.can_grant = std::mem::take(&mut turn.can_grant) && self.transfers.is_driver_granting;
         output.wants_indexing = std::mem::take(&mut turn.wants_indexing);
+        debug_assert!(!was_idle || output.is_empty(), "an idle iteration has no output");
     }
 
     /// The log holds everything of the turns up to `turn` as firmly as `appendfsync` says.

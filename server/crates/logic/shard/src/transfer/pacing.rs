@@ -117,6 +117,12 @@ impl Transfers {
         }
     }
 
+    /// Whether [`Self::apply_throttles`] has work.
+    #[inline]
+    pub(crate) fn has_throttle_changes(&self) -> bool {
+        !self.throttle_changes.is_empty()
+    }
+
     /// Whether a transfer waits for [`Self::refill_bandwidth`].
     pub(crate) fn waits_for_bandwidth(&self, config: &ShardConfig, primary: &Primary) -> bool {
         self.bandwidth_left(config) == 0

@@ -109,7 +109,7 @@ impl Pace {
         now >= self.threads_write_until
     }
 
-    /// Notes the time of a submission. A single preemption is not taken for blocking.
+    /// Notes the time of a submission. A preemption of a few milliseconds is not taken for blocking.
     pub(super) fn record_submission(&mut self, now: Duration, took: Duration) {
         self.usual_submission = (31 * self.usual_submission + took) / 32;
         if self.usual_submission > SUBMISSION_MAX {

@@ -11,7 +11,7 @@ use super::{Journal, Phase, Sealed, Shared, State};
 use crate::storage::write_queue::WriteQueue;
 use crate::storage::{Storage, StorageFile};
 
-/// A thread has the journal to itself once it has brought the writes so many times in a row.
+/// A thread has the journal to itself once it has come to submit writes so many times in a row.
 const ALONE_FROM: u32 = 8;
 
 /// An event loop that writes to logs.
@@ -35,7 +35,7 @@ impl<F> Queue<F> {
     }
 }
 
-/// The thread that has last brought writes, and how often in a row.
+/// The thread that has last come to submit writes, and how often in a row.
 #[derive(Default)]
 pub(super) struct Streak {
     thread: ShardId,
@@ -47,6 +47,10 @@ impl Streak {
         self.length = if thread == self.thread { self.length.saturating_add(1) } else { 1 };
         self.thread = thread;
     }
+
+    fn is_alone(&self, thread: ShardId) -> bool {
+        self.thread == thread && self.length >= ALONE_FROM
+    }
 }
 
 impl<S: Storage> Journal<S> {
@@ -55,8 +59,7 @@ impl<S: Storage> Journal<S> {
     /// A thread that shares the journal with others should never wait: whichever of them finds a free place takes all writes along.
     pub fn next_batch(&self, thread: ShardId) -> NextBatch {
         let state = self.0.lock();
-        let is_alone = state.streak.thread == thread && state.streak.length >= ALONE_FROM;
-        if !is_alone || state.phase != Phase::Open {
+        if !state.streak.is_alone(thread) || state.phase != Phase::Open {
             return NextBatch::Now;
         }
         state.pace.next_batch(self.0.clock.elapsed(), state.ring.in_flight())
@@ -94,10 +97,15 @@ impl<S: Storage> Journal<S> {
         None
     }
 
-    /// Collects the results of submitted batches, whoever has submitted them. Adds the shards whose durable positions may have advanced
-    /// to `advanced`: their logs' owners are not told otherwise.
-    pub fn take_completed(&self, advanced: &mut Vec<ShardId>) {
+    /// Collects the results of submitted batches, whoever has submitted them.
+    ///
+    /// If this thread has the journal to itself, `advanced` gets the shards whose durable positions may have advanced. Otherwise their
+    /// logs' owners are told, so that they do not depend on what this thread does next.
+    pub fn take_completed(&self, thread: ShardId, advanced: &mut Vec<ShardId>) {
         self.0.take_completed(advanced);
+        if !advanced.is_empty() && !self.0.lock().streak.is_alone(thread) {
+            self.0.announce(advanced);
+        }
     }
 }
 

@@ -95,7 +95,7 @@ fn submitted_batches_are_in_the_file_when_they_count() {
         node.write();
         node.submit(&node.doorbell);
         wait_until("the write is durable", || {
-            node.journal().take_completed(&mut Vec::new());
+            node.journal().take_completed(THREAD, &mut Vec::new());
             node.is_durable()
         });
     }

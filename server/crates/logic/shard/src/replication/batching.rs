@@ -342,6 +342,7 @@ mod tests {
                 trio.deadline_ms(now_ms + usual_ms);
             }
             trio.primary.primary.release_lazy();
+            trio.send();
             trio.write();
             assert_eq!(trio.deadline_ms(1000), Some(1000 + patience_ms));
             trio.write();

@@ -30,9 +30,16 @@ def test_a_member_loads_its_data_in_the_shape_that_it_had(has_checkpoint):
         first, _, last = cluster.create(3, "--standalone").nodes
         for name, (value, _) in SHAPES.items():
             cluster.admin("config", "set", name, str(value))
-        for _, request in SHAPES.values():
-            assert ask(first.port, *request) > 0
-        eventually("the copy has the keys", lambda: encodings_at(last) == ENCODINGS)
+
+        def write_in_shape():
+            """A replica's shard may get a record before it gets the setting."""
+            with Client(first.port) as client:
+                for _, request in SHAPES.values():
+                    assert client.pipeline(["DEL", request[1]], request)[1] > 0
+                assert client.call("WAIT", 2, 0) == 2
+            return all(encodings_at(node) == ENCODINGS for node in cluster.nodes)
+
+        eventually("all copies have the keys packed", write_in_shape)
         if has_checkpoint:
             assert ask(last.port, "SAVE") == "OK"
         bytes_before = int(info(last, "memory")["used_memory_dataset"])

@@ -1,7 +1,7 @@
 //! The journal's own threads. They create its file, and write the batches that no event loop submits.
 //!
-//! Those are all batches where `io_submit` is forbidden or blocks, and the empty one that follows the last. The threads also stand in
-//! for an event loop that has not come back to a batch.
+//! The threads write all batches where `io_submit` is forbidden or blocks, and the empty one that follows the last. They also
+//! stand in for an event loop that has not come back to a batch.
 
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
@@ -19,7 +19,7 @@ const CREATION_PAUSE: Duration = Duration::from_secs(30);
 /// What a thread does next.
 enum Work {
     Write(Sealed),
-    /// It has waited. Submitted batches may be complete by now.
+    /// The thread has waited, and submitted batches may be complete by now.
     Collect,
     End,
 }

@@ -123,7 +123,7 @@ mod system {
         }
 
         /// # Safety
-        /// It cannot be called.
+        /// No `Context` exists on this system, so nothing can call this function.
         pub unsafe fn submit(&self, _: Request) -> io::Result<()> {
             match *self {}
         }

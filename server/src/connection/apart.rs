@@ -101,15 +101,15 @@ pub(super) fn in_session(requester: &mut Requester, command: &OwnedCommand) -> V
 
 fn listed_slots(requester: &Requester, listing: Listing) -> SlotMask {
     let handle = &requester.handle;
+    let covered = handle.node.scans.covered_slots();
     let map = handle.node.map();
     let state = &map.state;
     let own_primary = || map.primary_of_replica(map.me).unwrap_or(map.me);
     match listing {
         Listing::All => SlotMask::all(),
         Listing::Scanned => {
-            let given_up = handle.node.scans.given_up_slots();
             let only_shard = requester.kind().only_shard();
-            let all = state.slots_led_by(map.me).chain(given_up.iter());
+            let all = state.slots_led_by(map.me).chain(covered.iter());
             all.filter(|slot| only_shard.is_none_or(|only| handle.owner(*slot) == only)).collect()
         }
         Listing::OfOwnPrimary => {

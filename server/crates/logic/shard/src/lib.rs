@@ -80,6 +80,7 @@ pub mod history;
 mod index_lag;
 mod joining;
 mod key_set;
+mod lazy_deadline;
 mod lease;
 pub mod lease_frames;
 pub mod limits;

@@ -10,8 +10,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use crate::storage::StorageFile;
-
 /// The longest wait for a batch. So the work goes on at about 100 MB/s or more, if the disk allows that.
 const WAIT_MAX: Duration = Duration::from_millis(2);
 const POLL_PAUSE: Duration = Duration::from_micros(400);
@@ -85,23 +83,20 @@ pub(crate) fn takes_turns() -> bool {
 }
 
 /// Cuts a file of `from` bytes to `to` bytes, in steps for as long as this thread must take turns.
-pub(crate) fn truncate_in_turns(file: &impl StorageFile, from: u64, to: u64) -> io::Result<()> {
+pub(crate) fn truncate_in_turns(from: u64, to: u64, truncate: impl Fn(u64) -> io::Result<()>) -> io::Result<()> {
     let mut bytes = from;
     while bytes > to + FREED_BYTES && await_turn() {
         bytes -= FREED_BYTES;
-        file.truncate(bytes)?;
+        truncate(bytes)?;
     }
-    file.truncate(to)
+    truncate(to)
 }
 
 #[cfg(test)]
 mod tests {
-    use std::io::Read as _;
     use std::sync::atomic::AtomicBool;
 
     use super::*;
-    use crate::storage::Storage as _;
-    use crate::storage::disk::DiskStorage;
 
     #[test]
     fn a_thread_waits_for_the_next_batch_only_while_the_journal_is_in_use_and_nobody_hurries_it() {
@@ -121,29 +116,5 @@ mod tests {
         let steps = std::iter::repeat_with(await_turn).take_while(|has_waited| *has_waited).count();
         assert!(began.elapsed() >= IN_USE);
         assert!(steps as u32 <= IN_USE.div_duration_f32(WAIT_MAX) as u32, "{steps} steps without a batch");
-    }
-
-    #[test]
-    fn a_removed_file_stays_whole_for_whoever_still_has_it() {
-        let dir = tempfile::tempdir().unwrap();
-        let [linked, link, open, mapped] =
-            ["linked", "link", "open", "mapped"].map(|name| dir.path().join(name));
-        let content = vec![7; 3 * FREED_BYTES as usize];
-        for path in [&linked, &open, &mapped] {
-            std::fs::write(path, &content).unwrap();
-        }
-        std::fs::hard_link(&linked, &link).unwrap();
-        let mut reader = std::fs::File::open(&open).unwrap();
-        let map = DiskStorage.map(&mapped).unwrap();
-        let turns = Arc::new(DiskTurns::default());
-        turns.clone().join(|| false);
-        for path in [&linked, &open, &mapped] {
-            turns.count_batch();
-            DiskStorage.remove_file(path).unwrap();
-            assert!(!path.exists());
-        }
-        let mut read = Vec::new();
-        reader.read_to_end(&mut read).unwrap();
-        assert!(read == content && map[..] == content && std::fs::read(&link).unwrap() == content);
     }
 }

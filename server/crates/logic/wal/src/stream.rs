@@ -80,7 +80,7 @@ impl<F: StorageFile> Stream<F> {
     pub(super) fn finish(&mut self) -> io::Result<()> {
         self.leave_direct()?;
         self.flush()?;
-        truncate_in_turns(&self.file, self.reserved, self.written)?;
+        truncate_in_turns(self.reserved, self.written, |bytes| self.file.truncate(bytes))?;
         if is_planted(Bug::CheckpointUnsynced) { Ok(()) } else { self.file.sync_data() }
     }
 

@@ -425,6 +425,9 @@ async fn seal_here(
     for slot in slots.iter().flat_map(|&(first, last)| SlotRange { first, last }.slots()) {
         by_shard.entry(ShardId::of_slot(slot, shards.len() as u16)).or_default().push(slot);
     }
+    let map = view.map();
+    let is_unknown = |slot: &SlotId| map.state.slots.run_of(*slot).is_some_and(|run| run.epoch < epoch);
+    view.scans.seal(by_shard.values().flatten().copied().filter(is_unknown).collect(), epoch);
     let sealing = by_shard.into_iter().map(|(shard, slots)| async move {
         let (reply, sealed) = oneshot::channel();
         shards[shard.index()].send(ToShard::Seal { epoch, slots: Arc::new(slots), reply });

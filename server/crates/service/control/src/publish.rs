@@ -135,6 +135,7 @@ impl Publisher {
                 self.view.clients().use_own_id_range(self.process);
                 let modes_changed = self.follow_modes(&view.state);
                 crate::pubsub::publish_map(&self.view, &self.group, self.process, view);
+                self.forget_sealed_slots();
                 if modes_changed {
                     self.shards.iter().for_each(|shard| shard.send(ToShard::WakeWaiting));
                 }
@@ -165,6 +166,21 @@ impl Publisher {
                 }
             }
         }
+    }
+
+    /// Lets `SCAN` stop covering the slots whose recovery the published map shows, once the shards have that map too.
+    fn forget_sealed_slots(&self) {
+        if !self.view.scans.has_sealed() {
+            return;
+        }
+        let view = self.view.clone();
+        let state = view.map().state.clone();
+        let me = self.me;
+        let applied: Vec<_> = self.shards.iter().map(|shard| shard.ask(|_| ())).collect();
+        spawn(async move {
+            join_all(applied).await;
+            view.scans.forget_sealed(&state.slots, me);
+        });
     }
 
     /// Lets `SCAN` cover the slots that a state takes from this node, before the shards stop listing them.

@@ -17,7 +17,7 @@ use self::stall::Stall;
 use self::window::Window;
 use crate::limits::ShardLimits;
 use crate::message::{Frames, ToReplica, encode_record};
-use crate::replication::lazy_deadline::Awaited;
+use crate::lazy_deadline::Awaited;
 use crate::slot::FollowerId;
 
 /// A remote shard that holds, or is to hold, copies of slots led here.

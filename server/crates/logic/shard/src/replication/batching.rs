@@ -2,7 +2,7 @@
 //!
 //! A send, a wake-up and a write to a disk cost more than the record that they carry. Two kinds of frames are lazy: commit positions,
 //! and records for the replicas beyond those that the write quorum needs. They stay in the link's buffer, in order, until an urgent
-//! frame follows, the buffer is large, or their [deadline](super::lazy_deadline) has come. To the protocol this is a slower network.
+//! frame follows, the buffer is large, or their [deadline](crate::lazy_deadline) has come. To the protocol this is a slower network.
 //!
 //! The quorum's records go to the replicas whose acks have most recently committed a record. After each tick, one iteration
 //! sends to all replicas at once, so that a faster one can take over. While the primary's own disk is the slowest, one more replica
@@ -11,7 +11,7 @@
 use carousel_protocol::NodeId;
 
 use super::Primary;
-use super::lazy_deadline::{LazyDeadline, Progress};
+use crate::lazy_deadline::{LazyDeadline, Progress};
 use crate::ShardConfig;
 use crate::links::Peer;
 use crate::slot::{Change, Lead, PeerIndex};

@@ -8,7 +8,6 @@ pub(crate) mod confirm;
 pub mod digest;
 pub mod flush;
 mod full_logs;
-pub(crate) mod lazy_deadline;
 #[cfg(test)]
 mod pair_tests;
 pub(crate) mod prefetching;

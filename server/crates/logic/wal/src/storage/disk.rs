@@ -244,7 +244,7 @@ fn free_in_turns(file: &DiskFile, dir: &Path) -> io::Result<()> {
     }
     // No crash may bring back its name with a part of its content.
     DiskStorage.sync_dir(dir)?;
-    truncate_in_turns(file, metadata.len(), 0)
+    truncate_in_turns(metadata.len(), 0, |bytes| file.truncate(bytes))
 }
 
 /// Frees what the kernel's cache has of a file. Its removal does that at once, which takes 10 ms for a segment of a log.
@@ -261,7 +261,11 @@ fn uncache_in_steps(path: &Path) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use std::io::Read as _;
+    use std::sync::Arc;
+
     use super::*;
+    use crate::disk_turns::DiskTurns;
 
     #[test]
     fn a_file_is_written_zeroed_cut_and_mapped() {
@@ -293,5 +297,29 @@ mod tests {
         let _inherited = held.as_ref().unwrap().file.try_clone().unwrap();
         drop(held);
         assert!(DiskStorage.lock(&path).unwrap().is_some());
+    }
+
+    #[test]
+    fn a_removed_file_stays_whole_for_whoever_still_has_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let [linked, link, open, mapped] =
+            ["linked", "link", "open", "mapped"].map(|name| dir.path().join(name));
+        let content = vec![7; 3 << 20];
+        for path in [&linked, &open, &mapped] {
+            std::fs::write(path, &content).unwrap();
+        }
+        std::fs::hard_link(&linked, &link).unwrap();
+        let mut reader = std::fs::File::open(&open).unwrap();
+        let map = DiskStorage.map(&mapped).unwrap();
+        let turns = Arc::new(DiskTurns::default());
+        turns.clone().join(|| false);
+        for path in [&linked, &open, &mapped] {
+            turns.count_batch();
+            DiskStorage.remove_file(path).unwrap();
+            assert!(!path.exists());
+        }
+        let mut read = Vec::new();
+        reader.read_to_end(&mut read).unwrap();
+        assert!(read == content && map[..] == content && std::fs::read(&link).unwrap() == content);
     }
 }

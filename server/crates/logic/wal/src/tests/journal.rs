@@ -1,7 +1,7 @@
 //! The journal, with its threads, on storage that loses power.
 
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::storage::memory::Faults;
 use super::*;
@@ -14,7 +14,6 @@ const SHARDS: u16 = 3;
 const JOURNAL_BYTES: u64 = 64 << 10;
 const LARGE_WRITE_RECORDS: u64 = 40;
 const SEGMENTS: LogOptions = LogOptions { segment_bytes: 16 << 10 };
-const PATIENCE: Duration = Duration::from_secs(30);
 
 fn dir_of(shard: u16) -> PathBuf {
     shard_dir(Path::new(GENERATION), ShardId(shard))
@@ -26,14 +25,6 @@ fn identity(shard: u16) -> LogIdentity {
 
 fn journal_path() -> PathBuf {
     Path::new(GENERATION).join("journal")
-}
-
-fn wait_until(what: &str, is_done: impl Fn() -> bool) {
-    let began = Instant::now();
-    while !is_done() {
-        assert!(began.elapsed() < PATIENCE, "{what}");
-        std::thread::sleep(Duration::from_micros(50));
-    }
 }
 
 /// A node's logs. Nothing syncs them but the test, so what is durable beyond that is so by the journal.

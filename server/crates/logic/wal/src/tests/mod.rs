@@ -13,6 +13,7 @@ mod syncing;
 mod transfers;
 
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 use carousel_protocol::{Epoch, NodeId, Seq, ShardId, SlotId};
 
@@ -20,10 +21,19 @@ use crate::recover::{LastEnd, open_log, read_log};
 use crate::storage::memory::MemoryStorage;
 use crate::*;
 
+const PATIENCE: Duration = Duration::from_secs(30);
 const DIR: &str = "/data/log";
 const IDENTITY: LogIdentity = LogIdentity { node: NodeId([9; 20]), shard: ShardId(2) };
 /// Small, so that a few records fill a segment.
 const OPTIONS: LogOptions = LogOptions { segment_bytes: 1024 };
+
+fn wait_until(what: &str, mut is_done: impl FnMut() -> bool) {
+    let began = Instant::now();
+    while !is_done() {
+        assert!(began.elapsed() < PATIENCE, "{what}");
+        std::thread::sleep(Duration::from_micros(50));
+    }
+}
 
 pub(crate) fn effects_header(slot: u16, epoch: u64, seq: u64) -> RecordHeader {
     let slot = SlotId::new(slot).unwrap();

@@ -3,7 +3,6 @@
 use std::os::fd::{AsFd, FromRawFd, OwnedFd};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
 
 use super::*;
 use crate::journal::{JournalOptions, replay};
@@ -12,14 +11,6 @@ use crate::segment::{segment_name, shard_dir};
 const THREAD: ShardId = ShardId(0);
 const OWNER: LogIdentity = LogIdentity { shard: ShardId(0), ..IDENTITY };
 const SEGMENTS: LogOptions = LogOptions { segment_bytes: 1 << 20 };
-
-fn wait_until(what: &str, mut is_done: impl FnMut() -> bool) {
-    let began = Instant::now();
-    while !is_done() {
-        assert!(began.elapsed() < Duration::from_secs(30), "{what}");
-        std::thread::sleep(Duration::from_micros(50));
-    }
-}
 
 /// One log, which nothing syncs after its journal has opened.
 struct Node {

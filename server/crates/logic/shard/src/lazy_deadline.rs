@@ -1,4 +1,4 @@
-//! When a shard's [lazy frames](super::batching) must leave.
+//! When a shard's [lazy frames](crate::replication::batching) must leave.
 //!
 //! That is a fixed time after the oldest was made. It is earlier if a copy that the quorum relies on is later than usual, so that
 //! another copy can commit the records in its place.

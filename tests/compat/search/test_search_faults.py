@@ -62,7 +62,8 @@ def test_a_cluster_agrees_with_brute_force_through_a_failover_and_a_rebalance(tm
     model.check(clients, ROUNDS)
     model.change(writer, 100)
     second.start()
-    cluster.settled()
+    # A rebalance is refused while the node gets its slots back.
+    cluster.settled(balanced=True)
     clients += both_ports([second, cluster.add()])
     with moments.Program(tmp_path, first, "rebalance", "--wait", "--max-bandwidth", "20kb") as rebalance:
         during = 0

@@ -50,6 +50,9 @@ def choose_values(dice: random.Random, table: dict[str, tuple[object, ...]]) -> 
 
 
 class Node:
+    #: The least and the most shards.
+    shard_counts = (1, 4)
+
     def __init__(self, number: int, dice: random.Random, settings: dict[str, str], environment: dict[str, str]) -> None:
         self.number, self.dice = number, dice
         self.environment = environment | choose_values(dice, NODE_LIMITS)
@@ -58,7 +61,7 @@ class Node:
         self.disk = Disk(DATA / str(number), number)
         self.settings: dict[str, object] = {
             **settings,
-            "shards": dice.randint(1, 4),
+            "shards": dice.randint(*self.shard_counts),
             "bind": self.ip,
             "port": PORT,
             "proxy-port": PROXY_PORT,

@@ -73,7 +73,7 @@ async def restart(scene: Scene, nodes: list[Node]) -> None:
         await outage(scene)
     for node in nodes:
         if scene.dice.random() < 0.15:
-            node.settings["shards"] = scene.dice.randint(1, 4)
+            node.settings["shards"] = scene.dice.randint(*node.shard_counts)
         node.start()
     # Clients knock from the first moment on.
     answers = asyncio.ensure_future(scene.deployment.await_answers(nodes))

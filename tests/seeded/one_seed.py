@@ -13,7 +13,7 @@ import scheduler
 from announcements import Announcements
 from clients import Bank, Flushes, Locks, Pipelines, Queues, Reconnects, Registers, Task, Workload
 from databases import Databases
-from deployment import RECOVERY_LIMIT_S, SHAPES, Deployment, tell
+from deployment import RECOVERY_LIMIT_S, SHAPES, Deployment, Node, tell
 from events import FAULTS, OPERATIONS, Event
 from messages import Messages
 from scene import Scene
@@ -53,6 +53,8 @@ CHEAP: dict[str, Callable[[Scene], Workload]] = {
 LOCAL_READS = "local-reads"
 # With this name in `--only`, all nodes sync every write.
 DURABLE = "durable"
+# With this one, all nodes have three shards.
+THREE_SHARDS = "three-shards"
 RUN_LIMIT_S = 600
 
 
@@ -60,6 +62,8 @@ class Run:
     def __init__(self, only: set[str], planted_bug: str | None) -> None:
         self.only, self.dice = only, random.Random(SEED)
         self.tasks: list[asyncio.Task[None]] = []
+        if THREE_SHARDS in only:
+            Node.shard_counts = (3, 3)
         shapes = {shape: weight for shape, weight in SHAPES.items() if shape != "lone" or LOCAL_READS not in only}
         self.deployment = Deployment(self.dice, self.choose(shapes), planted_bug)
         if DURABLE in only:
@@ -190,7 +194,7 @@ def main() -> None:
     parser.add_argument("--only", type=lambda text: set(text.split(",")), default=set())
     parser.add_argument("--plant")
     options = parser.parse_args()
-    known = [*SHAPES, *LEDGERS, *OTHERS, *CHEAP, *OPERATIONS, *FAULTS, LOCAL_READS, DURABLE]
+    known = [*SHAPES, *LEDGERS, *OTHERS, *CHEAP, *OPERATIONS, *FAULTS, LOCAL_READS, DURABLE, THREE_SHARDS]
     if unknown := options.only.difference(known):
         parser.error(f"unknown names {sorted(unknown)}: choose from {', '.join(known)}")
     # Slow scripts and failing disks cause these refusals too.

@@ -25,6 +25,7 @@ const LAST_LINES_WAIT: Duration = Duration::from_secs(1);
 
 fn main() -> ExitCode {
     allocator::fit_address_limit();
+    carousel_node::metrics::process::free_huge_blocks_at_once();
     abort_on_panic();
     match manual::generate() {
         Some(Ok(text)) => {

@@ -6,6 +6,7 @@ use std::task::{Context, Poll, ready};
 
 use carousel_node::limits;
 use carousel_runtime::Reader;
+use carousel_shard::limits::SHARED_BYTES_MIN;
 use carousel_tls::ShardReader;
 use futures::FutureExt as _;
 use futures::future::LocalBoxFuture;
@@ -64,6 +65,14 @@ impl Input {
     #[inline]
     pub(super) fn requests(&mut self) -> (&[u8], &mut usize) {
         (&self.buffer, &mut self.done)
+    }
+
+    /// Frees the memory of a long request that has been consumed.
+    #[inline]
+    pub(super) fn free_consumed(&mut self) {
+        if self.done >= SHARED_BYTES_MIN && self.unconsumed_bytes() < self.done {
+            self.buffer = self.buffer[std::mem::take(&mut self.done)..].to_vec();
+        }
     }
 
     /// Takes the buffer, with space for `more` bytes or for a part of them. A request that announces hundreds of megabytes gets memory

@@ -20,6 +20,7 @@ use crate::plan::{Planner, holds_requests};
 use crate::relay::Router;
 use crate::worker::ShardHandle;
 
+const JOINING_STANDALONE: &str = "TRYAGAIN The node is joining a standalone cluster, try again";
 const NO_MAP: &str = "CLUSTERDOWN This node has restarted, and has not reached its cluster yet";
 const REMOVED: &str = "CLUSTERDOWN This node has been removed from its cluster. Connect to another node";
 
@@ -175,6 +176,17 @@ impl Requester {
             && !(map.joined() && map.registered)
             && (map.has_left() || node.cluster_stats.started_as_member() != Some(false));
         self.mode_change = holds_requests(modes).then(|| map.state.clone());
+    }
+
+    /// Holds a request up instead of redirecting it, if its shard has heard before this client that the node is in a standalone cluster.
+    #[cold]
+    pub(super) fn without_early_redirection(&self, refusal: Refusal) -> Refusal {
+        match refusal {
+            Refusal::Redirect(to) if to.is_standalone && self.session.would_begin_to_relay() => {
+                Refusal::Park(JOINING_STANDALONE.into())
+            }
+            other => other,
+        }
     }
 
     /// Takes the layout of the selected database from the relay's present routes, for a request that has outlasted its window.

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use bytes::Bytes;
 use carousel_commands::DirtyFlag;
 use carousel_node::clients::Client;
 use carousel_node::clients::pubsub::MapVersion;
@@ -261,7 +262,7 @@ impl Relay {
             self.sender.first_answer().filter(|answered| answered.id == id)?;
         if fate != Fate::Replied {
             // The reply is an error that no primary has reported.
-            let mut requests = Requests::decode(request.into());
+            let mut requests = Requests::decode(request.to_vec());
             if !requests.take_options(0).is_part {
                 let Request { spec, argv, .. } = requests.get(0);
                 self.observer.rejected(&self.router.handle, Some(spec.entry_for(argv)), reply);
@@ -550,8 +551,8 @@ impl Relay {
 }
 
 /// The cached scripts that encoded requests name.
-fn sources_of(handle: &ShardHandle, requests: &[u8]) -> BTreeMap<Blob, Blob> {
-    let requests = Requests::decode(requests.into());
+fn sources_of(handle: &ShardHandle, requests: &Bytes) -> BTreeMap<Blob, Blob> {
+    let requests = Requests::decode(requests.clone());
     let digests: BTreeSet<_> = (0..requests.count()).flat_map(|index| digests_of(&requests, index)).collect();
     digests
         .into_iter()

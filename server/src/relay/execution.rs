@@ -93,6 +93,8 @@ pub(super) struct Execution {
     pub(super) underway: Vec<Underway>,
     message_bytes: usize,
     arrived_ns: u64,
+    /// The batch is on its shard's thread, and no call to another shard is waiting behind it.
+    may_take_long: bool,
     /// The end of the last request.
     now: Now,
 }
@@ -103,7 +105,7 @@ pub(super) type Completed = Option<Box<Execution>>;
 /// Why [`Execution::proceed_at_once`] has returned.
 pub(super) enum Halt {
     Finished,
-    /// The next request is too slow for another thread than its shard's.
+    /// The next request is too slow for another thread than its shard's, or for the task of a link.
     NeedsOwner,
     /// The receiver has admitted the next request, which may have to wait.
     MayWait,
@@ -138,6 +140,7 @@ impl Execution {
             arrived_ns,
             underway: Vec::new(),
             message_bytes: 0,
+            may_take_long: false,
             now,
         })
     }
@@ -158,13 +161,10 @@ impl Execution {
             let index = self.next;
             let shard = self.shard;
             let slot = self.requests.get(self.next).slot;
-            let is_brief = |shard: ShardGuard<'_>| {
-                handle.owner(slot) == shard.id
-                    && commands_of(&self.requests, index).all(|command| may_visit(&shard, command))
-            };
-            if shard != handle.id && !handle.try_enter(shard).is_some_and(is_brief) {
+            if !self.may_execute_here(handle) {
                 return Halt::NeedsOwner;
             }
+            handle.metrics.relayed_calls.add(self.is_from_link().into());
             if index.is_multiple_of(PREFETCHED) && index + 1 < self.requests.count() {
                 self.prefetch(&handle.enter(shard));
             }
@@ -181,13 +181,40 @@ impl Execution {
         Halt::Finished
     }
 
+    #[inline]
+    fn is_from_link(&self) -> bool {
+        self.waiters.is_some()
+    }
+
+    /// Whether the next request may run on this thread now.
+    #[inline]
+    fn may_execute_here(&self, handle: &ShardHandle) -> bool {
+        let is_from_link = self.is_from_link();
+        if self.shard == handle.id && (self.may_take_long || !is_from_link || handle.shard_count == 1) {
+            return true;
+        }
+        let commands = || commands_of(&self.requests, self.next);
+        let is_slow_script = |CommandRef { spec, argv, .. }: CommandRef<'_>| {
+            spec.is_script() && !script::is_known_as_quick(handle, spec, argv)
+        };
+        let is_brief = |shard: ShardGuard<'_>| commands().all(|command| may_visit(&shard, command));
+        handle.owner(self.requests.get(self.next).slot) == self.shard
+            && !(is_from_link && commands().any(is_slow_script))
+            && handle.try_enter(self.shard).is_some_and(is_brief)
+    }
+
     /// Executes the remaining requests. The future must not be dropped, because it may hold locks.
     pub(super) async fn complete(mut self: Box<Self>, handle: Rc<ShardHandle>, halt: Halt) -> Completed {
         if self.proceed(&handle, halt).await {
             return Some(self);
         }
         let shard = self.shard;
+        if shard == handle.id {
+            // The calls to other shards that have arrived with this one get their iteration first.
+            current::yield_now().await;
+        }
         let there = async move |handle: Rc<ShardHandle>| {
+            self.may_take_long = true;
             let halt = self.resume(&handle);
             self.proceed(&handle, halt).await;
             self

@@ -1,63 +1,40 @@
-//! A connection that carries one thread's calls to a shard of another node.
+//! The calling end of a link that carries one thread's calls to a shard of another node. [`super::served_link`] is the other end.
 //!
-//! It uses the peer port, with its secret and TLS. The listener first sends an empty frame. Nothing is written before that
-//! arrives, so a call to a node that refuses the link is known not to have been executed. It also lets the
-//! listener [fence](carousel_relay::Fence) the older links of that thread. Responses come in any order.
-//!
-//! | bytes | field of a frame |
-//! |---|---|
-//! | 0..4 | length of the body, `u32` little endian |
-//! | 4..12 | number of the call, `u64` little endian |
-//! | 12.. | body: a [`Call`] or a [`Response`] in postcard |
-//!
-//! A call with the number 0 has no response. In the other direction, that number stands for an [`Offer`].
+//! The link uses the connection between their [lanes](carousel_lane), and has [frames](super::frames) of its own. The shard first sends an
+//! empty one. Nothing is sent before that arrives, so a call to a shard that refuses the link is known not to have been executed. It also
+//! lets the shard [fence](carousel_relay::Fence) the older links of that thread. Responses come in any order.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
-use std::future::{Future, poll_fn, ready};
+use std::future::{Future, poll_fn};
 use std::rc::Rc;
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
-use carousel_node::limits::PEER_READ_BYTES;
-use carousel_peer::hello::{LinkKind, ShardLinkHello};
+use bytes::Bytes;
+use carousel_lane::{Input, LinkState, Purpose};
+use carousel_peer::hello::LinkKind;
 use carousel_relay::report::Report;
-use carousel_relay::{CallId, CopiedResults, NO_ANSWER, Target, append};
-use carousel_runtime::{LocalNotify, Reader, Writer, current, when_woken};
+use carousel_relay::{CallId, CopiedResults, NO_ANSWER, Target};
+use carousel_runtime::{LocalNotify, current, when_woken};
 use carousel_shard::Refusal;
 use carousel_shard::command::OwnedCommand;
-use carousel_tls::Socket;
-use futures::channel::mpsc::{self, UnboundedSender};
+use carousel_shard::limits::SHARED_BYTES_MIN;
+use futures::channel::mpsc::UnboundedSender;
 use futures::channel::oneshot;
-use futures::{FutureExt as _, StreamExt as _};
 use hashbrown::HashMap;
-use serde::Serialize;
 
-use super::blocking::offers::Waiters;
+use super::Lost;
+use super::frames::{self, Frame, Incoming};
 use super::message::{BorrowedResults, Call, Offer, RelayedBatch, Response};
-use super::receive::{Inbound, OpenBatches};
-use super::serve::{self, Origin};
-use super::{Lost, Router};
 use crate::worker::blocking::Wakeup;
-use crate::worker::peer::{Protection, connect, is_from_member, notice_silence, supervise};
+use crate::worker::peer::until_forbidden;
 use crate::worker::{ShardHandle, either};
 
-const HEADER_BYTES: usize = 12;
-/// A link keeps buffers of up to this size. All clients of a thread share it.
-const BUFFER_BYTES_KEPT: usize = 4 * PEER_READ_BYTES;
 /// How often a link with open calls looks at its node.
 const REVIEW_PAUSE: Duration = Duration::from_millis(100);
 /// A link is closed after this long without a response, if its node is also unreachable or has lost its slots.
 const SILENCE_NS_MAX: u64 = 300_000_000;
-
-/// Frames that wait to be written.
-#[derive(Default)]
-struct Outgoing {
-    bytes: RefCell<Vec<u8>>,
-    writer: Sleeper,
-}
 
 /// A task that is woken at most once per wait.
 #[derive(Default)]
@@ -82,83 +59,6 @@ impl Sleeper {
             && let Some(task) = &*self.task.borrow()
         {
             task.wake_by_ref();
-        }
-    }
-}
-
-impl Outgoing {
-    fn send(&self, number: u64, body: &impl Serialize) {
-        self.push(number, body, 0);
-        self.writer.wake();
-    }
-
-    /// As [`Self::send`], for the link's own task, which writes next. The body has `payload_bytes` beside its short fields.
-    fn push(&self, number: u64, body: &impl Serialize, payload_bytes: usize) {
-        let mut bytes = self.bytes.take();
-        bytes.reserve(payload_bytes + 256);
-        let start = bytes.len();
-        bytes.extend_from_slice(&[0; 4]);
-        bytes.extend_from_slice(&number.to_le_bytes());
-        append(&mut bytes, body);
-        let len =
-            u32::try_from(bytes.len() - start - HEADER_BYTES).expect("requests and replies are below 4 GiB");
-        bytes[start..start + 4].copy_from_slice(&len.to_le_bytes());
-        self.bytes.replace(bytes);
-    }
-
-    /// Writes until that fails. It runs after the tasks that were ready, so one write carries the frames of them all.
-    async fn write_to(&self, writer: &mut impl Writer, handle: &ShardHandle, before_write: impl Fn()) {
-        let mut spare = Vec::new();
-        loop {
-            poll_fn(|context| {
-                if !self.bytes.borrow().is_empty() {
-                    return Poll::Ready(());
-                }
-                self.writer.wait(context.waker());
-                Poll::Pending
-            })
-            .await;
-            let bytes = self.bytes.replace(spare);
-            before_write();
-            handle.metrics.peer_out_bytes.add(bytes.len() as u64);
-            handle.release_mutex();
-            let (Ok(()), mut bytes) = writer.write_all(bytes).await else { return };
-            bytes.clear();
-            spare = if bytes.capacity() > BUFFER_BYTES_KEPT { Vec::new() } else { bytes };
-        }
-    }
-}
-
-/// Reads frames until the connection ends or `take` returns `None`.
-async fn read_frames(
-    reader: &mut impl Reader,
-    handle: &ShardHandle,
-    mut take: impl FnMut(u64, &[u8]) -> Option<()>,
-) {
-    let mut buffer = Vec::new();
-    loop {
-        buffer.reserve(PEER_READ_BYTES);
-        let (Ok(bytes @ 1..), filled) = reader.read(buffer).await else { return };
-        handle.metrics.peer_in_bytes.add(bytes as u64);
-        let mut rest = &filled[..];
-        while let Some((len, after)) = rest.split_first_chunk()
-            && let Some((number, after)) = after.split_first_chunk()
-            && let Some((body, after)) = after.split_at_checked(u32::from_le_bytes(*len) as usize)
-        {
-            if take(u64::from_le_bytes(*number), body).is_none() {
-                return tracing::error!("closing a proxy link: a frame does not decode");
-            }
-            rest = after;
-        }
-        let done = filled.len() - rest.len();
-        buffer = filled;
-        if done == buffer.len() {
-            buffer.clear();
-        } else {
-            buffer.drain(..done);
-        }
-        if done > 0 {
-            buffer.shrink_to(BUFFER_BYTES_KEPT);
         }
     }
 }
@@ -215,9 +115,13 @@ enum Caller {
 }
 
 /// The calling end of a link.
-#[derive(Default)]
 pub(crate) struct Link {
-    out: Outgoing,
+    handle: Rc<ShardHandle>,
+    /// It is set from the shard's first frame until the link is closed.
+    wire: RefCell<Option<Rc<carousel_lane::Link>>>,
+    /// The frames that wait for that. The shared bytes come first.
+    unsent_shared: RefCell<Vec<Bytes>>,
+    unsent: RefCell<Vec<u8>>,
     calls: RefCell<HashMap<u64, Caller>>,
     /// The blocked clients that may get an offer.
     waiters: RefCell<HashMap<u64, UnboundedSender<Wakeup>>>,
@@ -241,18 +145,35 @@ struct OpenCall {
 impl Drop for OpenCall {
     fn drop(&mut self) {
         if self.link.calls.borrow_mut().remove(&self.number).is_some() && self.is_await {
-            self.link.out.send(self.number, &Call::Cancel);
+            self.link.send(self.number, &Call::Cancel);
         }
     }
 }
 
 impl Link {
+    pub(super) fn new(handle: Rc<ShardHandle>) -> Self {
+        Self {
+            handle,
+            wire: RefCell::default(),
+            unsent_shared: RefCell::default(),
+            unsent: RefCell::default(),
+            calls: RefCell::default(),
+            waiters: RefCell::default(),
+            last_number: Cell::default(),
+            written_number: Cell::default(),
+            is_lively: Cell::default(),
+            has_calls: LocalNotify::default(),
+            is_closed: Cell::default(),
+            closed: LocalNotify::default(),
+        }
+    }
+
     pub(super) fn is_closed(&self) -> bool {
         self.is_closed.get()
     }
 
     pub(super) fn unsent_bytes(&self) -> usize {
-        self.out.bytes.borrow().len()
+        self.unsent.borrow().len() + self.wire.borrow().as_ref().map_or(0, |wire| wire.backlog().queued_bytes)
     }
 
     /// Fails the open calls, and sends nothing more.
@@ -266,8 +187,37 @@ impl Link {
         for (waiter, client) in BTreeMap::from_iter(self.waiters.take()) {
             Wakeup::refused(waiter, Refusal::Unavailable(NO_ANSWER.into())).send(&client);
         }
-        self.out.bytes.take();
+        self.unsent_shared.take();
+        self.unsent.take();
+        if let Some(wire) = self.wire.take() {
+            wire.close();
+        }
+        self.handle.schedule_send(self.handle.id);
         self.closed.set();
+    }
+
+    fn send(&self, number: u64, call: &Call) {
+        let payload_bytes = if let Call::Batch(relayed) = call { relayed.batch.requests.len() } else { 0 };
+        if let Call::Batch(relayed) = call
+            && payload_bytes >= SHARED_BYTES_MIN
+        {
+            let body = relayed.encode_shared();
+            let mut earlier = self.unsent.take();
+            frames::push_header(&mut earlier, number, &body);
+            self.unsent_shared.borrow_mut().extend(std::iter::once(earlier.into()).chain(body));
+            return self.pass_on();
+        }
+        frames::push(&mut self.unsent.borrow_mut(), number, call, payload_bytes);
+        self.pass_on();
+    }
+
+    /// Gives the unsent frames to the lane, which sends them at the end of the iteration.
+    fn pass_on(&self) {
+        if let Some(wire) = &*self.wire.borrow() {
+            self.written_number.set(self.last_number.get());
+            wire.send_after(self.unsent_shared.take(), &mut self.unsent.borrow_mut());
+            self.handle.schedule_send(self.handle.id);
+        }
     }
 
     fn lost(&self, number: u64) -> Lost {
@@ -285,10 +235,7 @@ impl Link {
                 self.has_calls.set();
             }
             calls.insert(number, caller);
-            let payload_bytes =
-                if let Call::Batch(relayed) = call { relayed.batch.requests.len() } else { 0 };
-            self.out.push(number, call, payload_bytes);
-            self.out.writer.wake();
+            self.send(number, call);
         }
         number
     }
@@ -314,7 +261,7 @@ impl Link {
     ) {
         self.waiters.borrow_mut().insert(waiter, client);
         if let Some(command) = command {
-            self.out.send(0, &Call::Queue(waiter, command));
+            self.send(0, &Call::Queue(waiter, command));
         }
     }
 
@@ -322,7 +269,7 @@ impl Link {
     pub(crate) fn withdraw(&self, waiter: u64, may_be_queued: bool) {
         self.waiters.borrow_mut().remove(&waiter);
         if may_be_queued && !self.is_closed() {
-            self.out.send(0, &Call::Withdraw(waiter));
+            self.send(0, &Call::Withdraw(waiter));
         }
     }
 
@@ -350,7 +297,8 @@ impl Link {
     }
 
     /// Completes when the cluster has given up on the node. Its machine may still acknowledge what it is sent.
-    async fn until_abandoned(&self, handle: &ShardHandle, target: Target) {
+    async fn until_abandoned(&self, target: Target) {
+        let handle = &self.handle;
         let mut silent_since_ns = handle.now().mono_ns;
         loop {
             if self.calls.borrow().is_empty() {
@@ -376,119 +324,52 @@ impl Link {
         }
     }
 
-    async fn carry(&self, handle: &ShardHandle, target: Target) {
-        let Some(node) = target.node else { return };
-        let Some((stream, protection)) = connect(handle, LinkKind::Proxy, node, target.shard).await else {
-            return;
-        };
-        let is_accepted = LocalNotify::default();
-        let take = |number, body: &[u8]| {
-            self.is_lively.set(true);
-            if number == 0 {
-                is_accepted.set();
+    /// Passes on the responses until the link ends.
+    async fn read(&self, wire: &Rc<carousel_lane::Link>) {
+        let handle = &self.handle;
+        let mut incoming = Incoming::default();
+        poll_fn(|context| {
+            let Input { bytes, state } = wire.poll_input(context.waker(), incoming.take_spare());
+            incoming.add(bytes);
+            if self.wire.borrow().is_none() && state == LinkState::Open && incoming.has_frame() {
+                self.wire.replace(Some(wire.clone()));
+                self.pass_on();
             }
-            self.respond(number, body)
-        };
-        supervise(handle, (node, protection), stream, async |reader, writer| {
-            let write = async {
-                is_accepted.wait().await;
-                self.out.write_to(writer, handle, || self.written_number.set(self.last_number.get())).await;
-            };
-            either(when_woken(read_frames(reader, handle, take)), write).await;
+            while let Some(Frame { number, body }) = incoming.next() {
+                self.is_lively.set(true);
+                if self.respond(number, body).is_none() {
+                    tracing::error!("closing a link of calls: a response does not decode");
+                    return Poll::Ready(());
+                }
+            }
+            incoming.shrink();
+            if wire.needs_flush() {
+                handle.schedule_send(handle.id);
+            }
+            if state == LinkState::Closed || self.is_outdated(wire) { Poll::Ready(()) } else { Poll::Pending }
         })
         .await;
     }
-}
 
-/// Connects a link and runs it. When it ends, its open calls fail.
-pub(super) async fn dial(handle: Rc<ShardHandle>, link: Rc<Link>, target: Target) {
-    let ended = when_woken(either(link.closed.wait(), link.until_abandoned(&handle, target)));
-    either(ended, Box::pin(link.carry(&handle, target))).await;
-    link.close();
-}
-
-/// Serves a link that another node has dialled, until it ends or is fenced.
-pub(super) async fn accept(router: Rc<Router>, hello: ShardLinkHello, socket: Socket) {
-    let handle = &router.handle;
-    let protection = Protection { is_proven: hello.has_secret, is_encrypted: socket.is_encrypted() };
-    let Some(Ok(stream)) = is_from_member(&handle.enter_own(), &hello).then(|| socket.adopt()) else {
-        return;
-    };
-    if notice_silence(&stream).is_err() {
-        return;
+    /// Whether the link is idle, and has a connection of its own although the cluster needs none any more.
+    fn is_outdated(&self, wire: &carousel_lane::Link) -> bool {
+        wire.connection().origin().kind == LinkKind::Proxy
+            && self.calls.borrow().is_empty()
+            && self.waiters.borrow().is_empty()
+            && self.handle.node.map().state.sends_calls_on_lanes()
     }
-    let is_fenced = router.fence.borrow_mut().accept((hello.from, hello.from_shard));
-    let out = Rc::new(Outgoing::default());
-    let mut inbound = Inbound::new(handle.id, is_fenced.clone());
-    let (wakeup, wakeups) = mpsc::unbounded();
-    let waiters = Arc::new(Waiters { node: Some(hello.from), is_fenced: is_fenced.clone(), wakeup });
-    inbound.waiters = Some(waiters.clone());
-    let offer = wakeups.for_each(|wakeup| {
-        out.push(0, &Offer { waiter: wakeup.waiter, delivery: wakeup.into_delivery() }, 0);
-        ready(())
-    });
-    // Dropping one of these cancels its call.
-    let awaits = Rc::new(RefCell::new(BTreeMap::new()));
-    let batches = RefCell::new(OpenBatches::default());
-    let send_results = |number, results: &[u8], report: &Report| {
-        out.push(number, &BorrowedResults::encode(results, report), results.len());
-    };
-    // `respond` is polled after each read, and before the write.
-    let respond = poll_fn(|context| {
-        batches.borrow_mut().respond(handle, context, send_results);
-        Poll::Pending
-    });
-    out.send(0, &());
-    let take = |number, body: &[u8]| {
-        let call = postcard::from_bytes(body).ok()?;
-        if matches!(call, Call::Batch(_) | Call::Steps { .. } | Call::AuthoredSteps { .. } | Call::Search(_))
-        {
-            handle.metrics.relayed_calls.add(1);
-            handle.stay_awake();
-        }
-        match call {
-            _ if is_fenced.is_set() => {}
-            Call::Cancel => drop(awaits.borrow_mut().remove(&number)),
-            Call::Queue(waiter, command) => waiters.admit(handle, waiter, command),
-            Call::Withdraw(waiter) if number == 0 => handle.enter_own().withdraw(waiter),
-            Call::Messages(thread, chunk) => {
-                out.push(number, &Response::Delivered(handle.node.receive((hello.from, thread), chunk)), 0)
-            }
-            Call::RepeatedMessages(thread, chunk, first_sent) => {
-                let counts = handle.node.receive_again((hello.from, thread), chunk, first_sent);
-                out.push(number, &Response::Delivered(counts), 0)
-            }
-            Call::Batch(_) if handle.node.ignores_relayed.load(Ordering::Relaxed) => {}
-            Call::Batch(relayed) => batches.borrow_mut().serve(handle, &inbound, number, relayed),
-            call => {
-                let out = out.clone();
-                let awaits = awaits.clone();
-                let (is_wanted, cancelled) = oneshot::channel();
-                if call.awaits() {
-                    awaits.borrow_mut().insert(number, is_wanted);
-                } else {
-                    drop(is_wanted);
-                }
-                let origin = Origin { sender: Some(hello.from), is_fenced: is_fenced.clone(), cancelled };
-                handle.start(serve::execute(handle.clone(), call, origin).map(move |response| {
-                    out.send(number, &response);
-                    awaits.borrow_mut().remove(&number);
-                }));
-            }
-        }
-        Some(())
-    };
-    Box::pin(supervise(handle, (hello.from, protection), stream, async |reader, writer| {
-        let read = when_woken(read_frames(reader, handle, take));
-        let write = out.write_to(writer, handle, || ());
-        // Each poll goes through these in order: read calls, add the responses and offers that are due, and write them.
-        let answer = either(respond, when_woken(offer));
-        let serve = either(read, either(answer, write));
-        either(serve, when_woken(inbound.until_fenced())).await;
-    }))
-    .await;
-    is_fenced.set();
-    awaits.take();
-    handle.enter_own().withdraw_all(&waiters.wakeup);
-    handle.metrics.open_batches.sub(batches.take().count() as u64);
+
+    async fn carry(&self, target: Target) {
+        let Some(node) = target.node else { return };
+        let Some(wire) = self.handle.open_link(node, target.shard, Purpose::Calls).await else { return };
+        let wire = Rc::new(wire);
+        either(when_woken(until_forbidden(&self.handle, &wire)), self.read(&wire)).await;
+    }
+
+    /// Connects the link and runs it. When it ends, its open calls fail.
+    pub(super) async fn run(self: Rc<Self>, target: Target) {
+        let ended = when_woken(either(self.closed.wait(), self.until_abandoned(target)));
+        either(ended, Box::pin(self.carry(target))).await;
+        self.close();
+    }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use carousel_cluster::SlotMask;
 use carousel_commands::keyspace::databases::DatabaseKeys;
 use carousel_node::clients::pubsub::{Chunk, MapVersion};
@@ -9,6 +10,7 @@ use carousel_node::clients::{FeedCursor, Invalidations};
 use carousel_protocol::resp::Version;
 use carousel_protocol::{NodeId, Retired, ShardId, SlotId};
 use carousel_relay::report::{Report, Wanted};
+use carousel_relay::{Batch, append};
 use carousel_search::{Part, Task};
 use carousel_shard::command::OwnedCommand;
 use carousel_shard::distributed::{Blob, Delivery, Step, resp_version};
@@ -114,6 +116,11 @@ pub(crate) enum Copies {
 }
 
 impl Call {
+    /// Whether any thread may [execute](super::serve::execute) it. All others need their shard's own.
+    pub(super) fn is_brief(&self) -> bool {
+        matches!(self, Self::Steps { steps, .. } | Self::AuthoredSteps { steps, .. } if steps.iter().all(|step| step.action.is_brief()))
+    }
+
     /// Whether it may wait for a key or a replica, until it is cancelled.
     pub(super) fn awaits(&self) -> bool {
         match self {
@@ -130,10 +137,55 @@ pub(crate) struct Command(pub(crate) OwnedCommand, #[serde(with = "resp_version"
 /// A batch for another node.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct RelayedBatch {
-    pub(super) batch: carousel_relay::Batch,
+    pub(super) batch: Batch,
     /// The scripts that it names, by their digests. Each node has its own cache.
     pub(super) sources: BTreeMap<Blob, Blob>,
     pub(super) wanted: Wanted,
+}
+
+/// The fields of a [`Call::Batch`] before its requests.
+#[derive(Serialize, Deserialize)]
+struct BatchHead {
+    variant: u8,
+    first: Ticket,
+    has_receipts: bool,
+    open_from: u64,
+    request_bytes: usize,
+}
+
+impl RelayedBatch {
+    /// The number of [`Call::Batch`].
+    const VARIANT: u8 = 14;
+
+    /// The bytes of its call, without a copy of the requests.
+    pub(super) fn encode_shared(&self) -> [Bytes; 3] {
+        let Batch { first, has_receipts, open_from, ref requests } = self.batch;
+        let mut head = Vec::new();
+        let mut tail = Vec::new();
+        let request_bytes = requests.len();
+        append(
+            &mut head,
+            &BatchHead { variant: Self::VARIANT, first, has_receipts, open_from, request_bytes },
+        );
+        append(&mut tail, &(&self.sources, &self.wanted));
+        [head.into(), requests.clone(), tail.into()]
+    }
+}
+
+impl Call {
+    /// Decodes a long call. A batch shares its bytes.
+    pub(super) fn decode_shared(body: &Bytes) -> postcard::Result<Self> {
+        if body.first() != Some(&RelayedBatch::VARIANT) {
+            return postcard::from_bytes(body);
+        }
+        let (BatchHead { first, has_receipts, open_from, request_bytes, .. }, rest) =
+            postcard::take_from_bytes(body)?;
+        let (requests, tail) =
+            rest.split_at_checked(request_bytes).ok_or(postcard::Error::DeserializeUnexpectedEnd)?;
+        let (sources, wanted) = postcard::from_bytes(tail)?;
+        let batch = Batch { first, has_receipts, open_from, requests: body.slice_ref(requests) };
+        Ok(Self::Batch(RelayedBatch { batch, sources, wanted }))
+    }
 }
 
 /// What has become of a step.
@@ -229,6 +281,20 @@ mod tests {
     use carousel_protocol::command_table::CommandId;
 
     use super::*;
+
+    #[test]
+    fn a_shared_batch_has_the_bytes_of_its_call() {
+        let first = Ticket { origin: 1 << 40, number: 300, epoch: carousel_protocol::Epoch(3) };
+        let batch = Batch { first, has_receipts: true, open_from: 299, requests: vec![7; 300].into() };
+        let sources = [(Blob(vec![1]), Blob(vec![2]))].into();
+        let relayed = RelayedBatch { batch, sources, wanted: Wanted::default() };
+        let body = Bytes::from(relayed.encode_shared().concat());
+        let encoded = |call| postcard::to_extend(&call, Vec::new()).unwrap();
+        assert_eq!(encoded(Call::Batch(relayed)), body);
+        let decoded = Call::decode_shared(&body).unwrap();
+        assert!(!body.is_unique());
+        assert_eq!(encoded(decoded), body);
+    }
 
     #[test]
     fn borrowed_results_have_the_bytes_of_their_response() {

@@ -2,7 +2,7 @@
 //! `CO.EXEC ... ANYSLOT` use it.
 //!
 //! Each shard thread has one [`Router`]. It makes *calls* to shards: by function call within the node, and otherwise over one link
-//! per shard of another node, which all its clients share. The calling node checks permissions.
+//! per shard of another node, which all its clients share. The links use the connections between [lanes](carousel_lane). The calling node checks permissions.
 //!
 //! | module | job |
 //! |---|---|
@@ -11,7 +11,7 @@
 //! | `receive`, `execution` | execute its batches at their shards |
 //! | `replicas` | `WAIT`, `WAITAOF` and a connection's own W |
 //! | `mode_change` | moves the keys of a database that changes its mode |
-//! | `link`, `message`, `serve` | how a call travels, and its execution |
+//! | `link`, `served_link`, `frames`, `message`, `serve` | how a call travels, and its execution |
 //! | `blocking` | waits for keys of other nodes |
 //! | `transaction` | two-phase commit |
 //! | `pubsub` | carries messages between nodes |
@@ -23,6 +23,7 @@ pub(crate) mod blocking;
 mod describe;
 pub(crate) mod driver;
 mod execution;
+mod frames;
 pub(crate) mod link;
 pub(crate) mod message;
 mod mode_change;
@@ -31,6 +32,7 @@ mod receive;
 pub(crate) mod replicas;
 pub(crate) mod search;
 pub(crate) mod serve;
+mod served_link;
 pub(crate) mod transaction;
 
 use std::cell::{Cell, RefCell};
@@ -38,6 +40,7 @@ use std::collections::BTreeMap;
 use std::future::Future;
 use std::pin::pin;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use carousel_commands::DirtyFlag;
@@ -58,6 +61,7 @@ pub(crate) use self::message::Copies;
 use self::message::{Call, Response};
 pub(crate) use self::replicas::{QuorumCheck, ReplicaPolls};
 use self::serve::Origin;
+use self::served_link::ServedLink;
 use crate::relay::pubsub::ordered::Publications;
 use crate::relay::pubsub::transport::Peers;
 use crate::relay::transaction::merged::Waiting;
@@ -81,6 +85,8 @@ pub struct Router {
     next_map: RefCell<Option<(oneshot::Sender<()>, NextMap)>>,
     fence: RefCell<Fence>,
     links: RefCell<BTreeMap<Target, Rc<Link>>>,
+    /// The links of other nodes to this thread's shard.
+    served_links: RefCell<Vec<Arc<ServedLink>>>,
     /// When the other nodes were last asked for their keyspace events.
     pub(crate) listened_ns: Cell<Option<u64>>,
     /// See [`Self::unique_number`].
@@ -101,6 +107,7 @@ impl Router {
             handle,
             routes: RefCell::default(),
             links: RefCell::default(),
+            served_links: RefCell::default(),
             listened_ns: Cell::default(),
             last_number: Cell::new(u64::from_le_bytes(random_bytes())),
             next_map: RefCell::default(),
@@ -120,7 +127,8 @@ impl Router {
             while let Some(message) = inbox.next().await {
                 let this = this.clone();
                 match message {
-                    ToRouter::Link(hello, socket) => current::spawn(link::accept(this, hello, socket)),
+                    ToRouter::Link(wire) => current::spawn(this.accept(wire)),
+                    ToRouter::Stall => this.take_links_back(),
                     ToRouter::Publish(publication) => this.queue_publication(publication),
                     ToRouter::NewMap => {
                         this.next_map.take();
@@ -216,16 +224,9 @@ impl Router {
         let (is_wanted, cancelled) = oneshot::channel();
         let origin = Origin { sender: None, is_fenced: DirtyFlag::default(), cancelled };
         let here = handle.clone();
-        let started = handle.start(async move {
-            match call {
-                Call::Steps { steps, wait_ns } if steps.iter().all(|step| step.action.is_brief()) => {
-                    Ok(Response::Steps(
-                        serve::execute_steps(&here, target.shard, &steps, wait_ns, origin.is_fenced, 0).await,
-                    ))
-                }
-                call => here.run_on(target.shard, move |handle| serve::execute(handle, call, origin)).await,
-            }
-        });
+        let thread = if call.is_brief() { handle.id } else { target.shard };
+        let execute = move |handle| serve::execute(handle, target.shard, call, origin);
+        let started = handle.start(async move { here.run_on(thread, execute).await });
         Either::Right(Box::pin(async move {
             let response = match started {
                 Either::Left(response) => response.ok(),
@@ -269,10 +270,10 @@ impl Router {
         if let Some(link) = links.get(&target).filter(|link| !link.is_closed()) {
             return Some(link.clone());
         }
-        let link = Rc::new(Link::default());
+        let link = Rc::new(Link::new(self.handle.clone()));
         links.retain(|_, link| !link.is_closed());
         links.insert(target, link.clone());
-        current::spawn(link::dial(self.handle.clone(), link.clone(), target));
+        current::spawn(link.clone().run(target));
         Some(link)
     }
 

@@ -1,4 +1,4 @@
-//! Takes relayed batches, and keeps each client's in order. They come over a link to the shard's own thread, or from a client of this
+//! Takes relayed batches, and keeps each client's in order. They come over a link, on the thread that serves it, or from a client of this
 //! node on that client's thread.
 
 use std::cell::{Cell, RefCell};
@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::Duration;
 
 use carousel_commands::DirtyFlag;
 use carousel_protocol::{Seq, ShardId, SlotId};
@@ -29,7 +28,7 @@ use crate::execute::observe::Observer;
 use crate::worker::{Released, ShardHandle, Since};
 
 /// A link forgets a client after one or two such periods without a batch.
-const SWEEP_PAUSE: Duration = Duration::from_secs(1);
+const SWEEP_PAUSE_NS: u64 = 1_000_000_000;
 
 const SPARE_OBSERVERS_MAX: usize = 256;
 
@@ -41,6 +40,7 @@ pub(super) struct Inbound {
     pub(super) waiters: Option<Arc<Waiters>>,
     /// By the origin of their tickets.
     clients: RefCell<HashMap<u64, KnownClient>>,
+    swept_ns: u64,
 }
 
 /// A client that has sent a batch this way.
@@ -62,14 +62,13 @@ pub(super) type Started = Either<Results, oneshot::Receiver<Results>>;
 
 impl Inbound {
     pub(crate) fn new(shard: ShardId, is_fenced: DirtyFlag) -> Self {
-        Self { shard, is_fenced, waiters: None, clients: RefCell::default() }
+        Self { shard, is_fenced, waiters: None, clients: RefCell::default(), swept_ns: 0 }
     }
 
-    /// Forgets idle clients until the link is fenced.
-    pub(super) async fn until_fenced(&self) {
-        while !self.is_fenced.is_set() {
-            current::sleep(SWEEP_PAUSE).await;
-            self.clients.borrow_mut().retain(|_, client| std::mem::take(&mut client.is_recent));
+    pub(super) fn forget_idle_clients(&mut self, now_ns: u64) {
+        if now_ns >= self.swept_ns + SWEEP_PAUSE_NS {
+            self.swept_ns = now_ns;
+            self.clients.get_mut().retain(|_, client| std::mem::take(&mut client.is_recent));
         }
     }
 
@@ -104,7 +103,7 @@ impl Inbound {
             if let Some(replies) = unrecorded {
                 receiver.inherit(replies);
             }
-            let requests = Requests::decode(batch.requests.0);
+            let requests = Requests::decode(batch.requests);
             Execution::new(shard, receiver, requests, sources, observer, waiters, arrived)
         };
         let previous = match previous {
@@ -205,7 +204,8 @@ impl OpenBatches {
         relayed: RelayedBatch,
     ) {
         let RelayedBatch { batch, sources, wanted } = relayed;
-        handle.metrics.open_batches.add(1);
+        handle.stay_awake();
+        handle.metrics.begun_batches.add(1);
         handle.expect_requests(batch.requests.len());
         let observer = self.spare.pop().unwrap_or_default().reporting_again(wanted);
         let started = inbound.execute(handle, batch, None, sources, observer.clone());
@@ -216,41 +216,41 @@ impl OpenBatches {
     pub(super) fn respond(
         &mut self,
         handle: &ShardHandle,
+        shard: ShardId,
         context: &mut Context<'_>,
-        send: impl Fn(u64, &[u8], &Report),
+        mut send: impl FnMut(u64, &[u8], &Report),
     ) {
-        // The first commit that is open. It wakes the task, and no later one of its slot ends before it.
-        let awaited = Cell::new(None::<(SlotId, Seq)>);
+        // The first commit that is open. No later one of its slot ends before it.
+        let first_open = Cell::new(None::<(SlotId, Seq)>);
+        let is_waiting = Cell::new(false);
         self.batches.retain_mut(|Serving { number, started, observer, since }| {
             if let Either::Right(running) = started {
                 let Poll::Ready(results) = running.poll_unpin(context) else { return true };
                 *started = Either::Left(results.unwrap_or_default());
             }
             let Either::Left(results) = started else { unreachable!("it has finished") };
-            let outcome = |wait, is_overdue: bool| match (wait, awaited.get()) {
-                (CommitWait::Commit { slot, seq, .. }, None) => {
-                    let outcome = handle.poll_outcome(context.waker(), handle.id, wait, is_overdue);
-                    awaited.set(outcome.is_none().then_some((slot, seq)));
-                    outcome
-                }
-                (CommitWait::Commit { slot, seq, .. }, Some((first_slot, first_seq)))
-                    if slot == first_slot && seq >= first_seq && !is_overdue =>
+            let outcome = |wait, is_overdue: bool| {
+                let position =
+                    if let CommitWait::Commit { slot, seq, .. } = wait { Some((slot, seq)) } else { None };
+                if let Some(((slot, seq), (first_slot, first_seq))) = position.zip(first_open.get())
+                    && slot == first_slot
+                    && seq >= first_seq
+                    && !is_overdue
                 {
-                    None
+                    return None;
                 }
-                _ => {
-                    let outcome = handle.outcome(handle.id, wait, is_overdue);
-                    if outcome.is_none() {
-                        handle.wake_later(context.waker());
-                    }
-                    outcome
+                let outcome =
+                    handle.poll_outcome_among_many(context.waker(), shard, wait, is_overdue, &is_waiting);
+                if outcome.is_none() {
+                    first_open.update(|first| first.or(position));
                 }
+                outcome
             };
             if !are_settled(handle, results, since, outcome) {
                 return true;
             }
             observer.with_report(|report| send(*number, results.bytes(), report));
-            handle.metrics.open_batches.sub(1);
+            handle.metrics.ended_batches.add(1);
             if self.spare.len() < SPARE_OBSERVERS_MAX {
                 self.spare.push(std::mem::take(observer));
             }

@@ -1,4 +1,4 @@
-//! Executes a call on the thread of its shard. Every wait here is bounded, except those for a key.
+//! Executes a call on the thread of its shard, or a [brief](Call::is_brief) one on any. Every wait here is bounded, except those for a key.
 
 use std::rc::Rc;
 
@@ -35,7 +35,12 @@ pub(crate) struct Origin {
     pub(crate) cancelled: oneshot::Receiver<()>,
 }
 
-pub(crate) async fn execute(handle: Rc<ShardHandle>, call: Call, mut origin: Origin) -> Response {
+pub(crate) async fn execute(
+    handle: Rc<ShardHandle>,
+    shard: ShardId,
+    call: Call,
+    mut origin: Origin,
+) -> Response {
     handle.refresh_settings();
     let (ticket, call) = match call {
         Call::Ticketed(ticket, call) => (Some(ticket), *call),
@@ -44,10 +49,10 @@ pub(crate) async fn execute(handle: Rc<ShardHandle>, call: Call, mut origin: Ori
     let stamp = || Stamp::new(ticket, origin.is_fenced.clone());
     match call {
         Call::Steps { steps, wait_ns } => Response::Steps(
-            Box::pin(execute_steps(&handle, handle.id, &steps, wait_ns, origin.is_fenced, 0)).await,
+            Box::pin(execute_steps(&handle, shard, &steps, wait_ns, origin.is_fenced, 0)).await,
         ),
         Call::AuthoredSteps { steps, wait_ns, author } => Response::Steps(
-            Box::pin(execute_steps(&handle, handle.id, &steps, wait_ns, origin.is_fenced, author)).await,
+            Box::pin(execute_steps(&handle, shard, &steps, wait_ns, origin.is_fenced, author)).await,
         ),
         Call::Withdraw(waiter) => {
             handle.enter_own().withdraw(waiter);
@@ -108,7 +113,7 @@ pub(crate) fn unconfirmed(slot: SlotId) -> Delivery {
 }
 
 /// `author` is the client whose writes these are, or 0.
-pub(super) async fn execute_steps(
+async fn execute_steps(
     handle: &ShardHandle,
     shard: ShardId,
     steps: &[Step],

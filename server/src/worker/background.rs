@@ -174,15 +174,17 @@ impl ShardHandle {
         scheduler.end_period(clocks.zip(before).map(|(now, before)| now.since(before)));
     }
 
-    /// This thread's requests, and the replicated writes of its shard.
+    /// This thread's requests, also those of other nodes, and the replicated writes of its shard.
     pub(super) fn requests_so_far(&self) -> u64 {
-        self.metrics.commands.get() + self.enter_own().core.stats().live_records()
+        self.metrics.commands.get()
+            + self.metrics.relayed_calls.get()
+            + self.enter_own().core.stats().live_records()
     }
 
     /// The clients of all threads count, because any thread may need this shard or its processor. So do those of other nodes:
     /// the primary of an unsharded database may have no others.
     fn look_for_clients(&self, now_ns: u64) -> bool {
-        let own = self.requests_so_far() + self.metrics.relayed_calls.get();
+        let own = self.requests_so_far();
         let new = own.saturating_sub(self.background.posted_requests.replace(own));
         let requests = self.states.shared().requests.fetch_add(new, Relaxed) + new;
         let (began_ns, requests_then) = self.background.window.get();

@@ -1,6 +1,6 @@
 //! Waits until replies may be sent: for the logs, and in a cluster for the replicas.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, Waker};
@@ -81,17 +81,48 @@ impl ShardHandle {
         wait: CommitWait,
         is_overdue: bool,
     ) -> Option<Released> {
+        self.poll_outcome_until(task, shard, wait, is_overdue, || Some(wait))
+    }
+
+    /// As [`Self::poll_outcome`], for one of many waits of a task on one shard. The shard's next commit wakes the task, whichever that
+    /// is. `is_waiting` must be false at the first call of each poll.
+    #[inline]
+    pub(crate) fn poll_outcome_among_many(
+        &self,
+        task: &Waker,
+        shard: ShardId,
+        wait: CommitWait,
+        is_overdue: bool,
+        is_waiting: &Cell<bool>,
+    ) -> Option<Released> {
+        self.poll_outcome_until(task, shard, wait, is_overdue, || {
+            (!is_waiting.replace(true)).then_some(CommitWait::None)
+        })
+    }
+
+    /// If a commit is open, `awaited` gives the wait whose end wakes the task.
+    #[inline]
+    fn poll_outcome_until(
+        &self,
+        task: &Waker,
+        shard: ShardId,
+        wait: CommitWait,
+        is_overdue: bool,
+        awaited: impl FnOnce() -> Option<CommitWait>,
+    ) -> Option<Released> {
         if matches!(wait, CommitWait::Commit { .. })
             && let Some(shard) = self.try_enter(shard)
             && shard.is_member()
         {
             let outcome = outcome_on(&shard.core, wait, is_overdue);
-            if outcome.is_none() {
+            if outcome.is_none()
+                && let Some(awaited) = awaited()
+            {
                 let mut waiters = self.commit_waiters.0[shard.id.index()].borrow_mut();
                 if waiters.is_empty() {
                     shard.await_commits();
                 }
-                waiters.push((wait, task.clone()));
+                waiters.push((awaited, task.clone()));
             }
             return outcome;
         }

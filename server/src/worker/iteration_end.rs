@@ -84,7 +84,7 @@ impl ShardHandle {
     }
 
     /// Schedules the sending of what the links of a shard's lane have queued.
-    pub(super) fn schedule_send(&self, shard: ShardId) {
+    pub(crate) fn schedule_send(&self, shard: ShardId) {
         self.iteration_end.note(&self.iteration_end.lanes, first_of_lane(shard));
     }
 

@@ -3,6 +3,8 @@
 //! One thread is a lane's *reader*. It hands the input to each shard under that shard's mutex, so one wake-up and one ack serve all of
 //! them. That is the lane's first thread, or the one where its connections have [gathered](super::gathering). While the reader stands
 //! still, the lane's other threads read instead.
+//!
+//! The calls of other nodes gather as clients do. So the reader executes them too, and commits once for all that it has read.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,8 +13,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, AtomicU64, Ordering};
 use std::time::Duration;
 
-use carousel_lane::{Event, LANE_SHARDS, Lane, Link, Origin, Side, Traffic, first_of_lane};
-use carousel_node::ToShard;
+use carousel_lane::{Event, LANE_SHARDS, Lane, Link, Origin, Purpose, Side, Traffic, first_of_lane};
+use carousel_peer::dial::Dialer;
 use carousel_peer::hello::{LinkKind, ShardLinkHello};
 use carousel_peer::listener::OnShardLink;
 use carousel_protocol::{NodeId, ShardId};
@@ -25,7 +27,7 @@ use futures::future::{BoxFuture, WeakShared};
 use parking_lot::Mutex;
 
 use super::peer::{hello_to, notice_silence};
-use super::{Cores, Message, ShardHandle};
+use super::{Cores, Message, ShardHandle, ToRouter};
 
 /// Input waits this long for the reader before the lane's second thread takes it.
 const READER_LATE: Duration = Duration::from_millis(20);
@@ -44,6 +46,8 @@ pub(super) struct SharedLane {
     dials: Mutex<BTreeMap<(NodeId, ShardId), Dial>>,
     /// Counts the reader's polls and ticks.
     heartbeats: AtomicU64,
+    /// The heartbeats when another thread last found that the reader stands still.
+    stalled_at: AtomicU64,
     /// See [`HELPED_TICKS`].
     helped_ticks: AtomicU64,
     fastest_replica: Mutex<Option<NodeId>>,
@@ -65,7 +69,16 @@ impl SharedLane {
     pub(crate) fn new(first: ShardId) -> Self {
         let connections = Lane::new().expect("a starting node has a descriptor for each lane");
         let (dials, heartbeats, helped_ticks, fastest_replica) = Default::default();
-        Self { connections, dials, heartbeats, helped_ticks, fastest_replica, reader: first.0.into() }
+        let stalled_at = u64::MAX.into();
+        Self {
+            connections,
+            dials,
+            heartbeats,
+            stalled_at,
+            helped_ticks,
+            fastest_replica,
+            reader: first.0.into(),
+        }
     }
 
     fn reader(&self) -> ShardId {
@@ -74,6 +87,10 @@ impl SharedLane {
 
     fn heartbeats(&self) -> u64 {
         self.heartbeats.load(Ordering::Relaxed)
+    }
+
+    fn is_reader_stalled(&self) -> bool {
+        self.stalled_at.load(Ordering::Relaxed) == self.heartbeats()
     }
 
     /// Makes a shard that has just had acks prefer the same replica as the others.
@@ -86,9 +103,17 @@ impl SharedLane {
     }
 
     /// As [`Lane::add`]. A socket that cannot be used is closed, and its dialler tries again.
-    fn add(&self, hello: ShardLinkHello, side: Side, socket: Socket, is_proven: bool) {
-        let origin = Origin { hello, side, is_proven, is_encrypted: socket.is_encrypted() };
-        let _ = notice_silence(&socket).and_then(|()| self.connections.add(origin, socket));
+    fn add(&self, origin: Origin, socket: Socket) -> Option<Link> {
+        notice_silence(&socket).ok()?;
+        self.connections.add(origin, socket).ok()?
+    }
+
+    /// Connects to another node. Returns the connection's link if it is not shared.
+    async fn dial(&self, dialer: &Dialer, kind: LinkKind, hello: ShardLinkHello) -> Option<Link> {
+        let dialled = dialer.for_link(kind, hello.clone()).await?;
+        let is_encrypted = dialled.stream.is_encrypted();
+        let origin = Origin { hello, kind, side: Side::Dialler, is_proven: dialled.is_proven, is_encrypted };
+        self.add(origin, dialled.stream)
     }
 }
 
@@ -96,13 +121,13 @@ impl SharedLane {
 pub(crate) fn acceptor(cores: Cores, mailboxes: Vec<Sender<Message>>) -> OnShardLink {
     Arc::new(move |kind, hello, stream| {
         let Some(mailbox) = mailboxes.get(hello.to_shard.index()) else { return };
-        match kind {
-            LinkKind::Proxy => mailbox.send(Message::Control(ToShard::ProxyLink { hello, stream })),
-            LinkKind::Lane => {
-                // If both sides have a secret, the handshake has checked it.
-                let is_proven = hello.has_secret;
-                cores.shared().lane_of(hello.to_shard).add(hello, Side::Listener, stream, is_proven);
-            }
+        let lane = cores.shared().lane_of(hello.to_shard);
+        // If both sides have a secret, the handshake has checked it.
+        let is_proven = hello.has_secret;
+        let origin =
+            Origin { hello, kind, side: Side::Listener, is_proven, is_encrypted: stream.is_encrypted() };
+        if let Some(link) = lane.add(origin, stream) {
+            mailbox.send(Message::Link(link));
         }
     })
 }
@@ -127,36 +152,58 @@ impl ShardHandle {
         if self.has_other_members() { self.lane_of(shard).reader() } else { self.id }
     }
 
+    /// The thread that serves the calls of other nodes to a shard.
+    #[inline]
+    pub(crate) fn thread_for_calls(&self, shard: ShardId) -> ShardId {
+        let thread = self.gathering().thread_for(shard);
+        if thread == shard || self.stands_still(thread) { shard } else { thread }
+    }
+
+    /// Whether a thread on which calls have gathered does not serve them now.
+    #[inline]
+    fn stands_still(&self, thread: ShardId) -> bool {
+        let lane = self.lane_of(thread);
+        thread == lane.reader() && lane.is_reader_stalled()
+            || !self.node.liveness.shard(thread).stalled_for().is_zero()
+    }
+
+    /// Makes a shard's own thread take its calls back, if they are on one that stands still.
+    fn rescue_calls(&self, shard: ShardId) {
+        let thread = self.gathering().thread_for(shard);
+        if thread != shard && self.stands_still(thread) {
+            self.queue_for_router(shard, ToRouter::Stall);
+        }
+    }
+
     fn is_first_of_lane(&self) -> bool {
         self.id == first_of_lane(self.id)
     }
 
     /// Opens a link from this thread's shard, and connects first if necessary.
-    pub(super) async fn open_link(&self, node: NodeId, shard: ShardId) -> Option<Link> {
+    pub(crate) async fn open_link(&self, node: NodeId, shard: ShardId, purpose: Purpose) -> Option<Link> {
         let hello = hello_to(&self.enter_own(), node, shard)?;
         let dialer = self.dialer.get()?.clone();
         let lane = self.lane_of(self.id);
+        if purpose == Purpose::Calls && !self.node.map().state.sends_calls_on_lanes() {
+            return lane.dial(&dialer, LinkKind::Proxy, hello).await;
+        }
         let dial = {
             let mut dials = lane.dials.lock();
             let shared = Lane::shared_hello(&hello);
             let remote = (node, shared.to_shard);
             let running =
                 dials.get(&remote).and_then(WeakShared::upgrade).filter(|dial| dial.peek().is_none());
-            if let Some(link) = lane.connections.open(&hello) {
+            if let Some(link) = lane.connections.open(&hello, purpose) {
                 return Some(link);
             }
             let lane = lane.clone();
-            let new = async move {
-                if let Some(connection) = dialer.for_link(LinkKind::Lane, shared.clone()).await {
-                    lane.add(shared, Side::Dialler, connection.stream, connection.is_proven);
-                }
-            };
+            let new = async move { drop(lane.dial(&dialer, LinkKind::Lane, shared).await) };
             let dial = running.unwrap_or_else(|| new.boxed().shared());
             dials.extend(dial.downgrade().map(|dial| (remote, dial)));
             dial
         };
         dial.await;
-        lane.connections.open(&hello)
+        lane.connections.open(&hello, purpose)
     }
 
     /// Sends what the links of a shard's lane have queued.
@@ -198,6 +245,10 @@ impl ShardHandle {
         }
         let lane = self.lane_of(self.id);
         let is_silent = self.lane.heartbeats_seen.replace(lane.heartbeats()) == lane.heartbeats();
+        if is_silent && !self.node.liveness.shard(lane.reader()).is_dozing() {
+            lane.stalled_at.store(self.lane.heartbeats_seen.get(), Ordering::Relaxed);
+        }
+        self.rescue_calls(self.id);
         if is_silent && self.has_other_members() && lane.connections.is_ready() {
             match self.is_first_of_lane() {
                 true => self.become_reader(self.id),
@@ -241,8 +292,11 @@ impl ShardHandle {
             self.stay_awake();
         }
         let is_in_lane = |shard: ShardId| shard.0 < self.shard_count && first_of_lane(shard) == first;
+        // Calls come first, so that their tasks run before the end of the iteration.
+        events.sort_by_key(|event| !matches!(event, Event::Wake(_)));
         for event in events.drain(..) {
             match event {
+                Event::Wake(task) => task.wake(),
                 Event::Input(shard, connection) if is_in_lane(shard) => match self.try_enter_for_io(shard) {
                     Some(mut shard) => shard.receive(Some(connection)),
                     None => self.leave_to_owner(shard),
@@ -302,6 +356,10 @@ async fn stand_by(handle: Rc<ShardHandle>) {
             }
         }
         if helps() || lane.connections.is_ready() {
+            if lane.heartbeats() == seen {
+                lane.stalled_at.store(seen, Ordering::Relaxed);
+                handle.shards().for_each(|shard| handle.rescue_calls(shard));
+            }
             read_while(&handle, first_of_lane(handle.id), || helps() || lane.heartbeats() == seen).await;
         }
     }

@@ -7,7 +7,8 @@ use std::os::fd::AsFd as _;
 use std::rc::Rc;
 use std::time::Duration;
 
-use carousel_lane::{Backlog, ConnectionId, Input, Link, LinkState, Origin};
+use bytes::Bytes;
+use carousel_lane::{Backlog, ConnectionId, Input, Link, LinkState, Purpose};
 use carousel_node::limits::PEER_OUT_BYTES_MAX;
 use carousel_node::liveness::LONG_WRITE_BYTES;
 use carousel_peer::hello::ShardLinkHello;
@@ -17,7 +18,7 @@ use carousel_shard::Shard;
 use carousel_shard::slot::{LinkId, PeerIndex};
 use litemap::LiteMap;
 
-use super::peer::{Patience, Protection, REVIEW_PAUSE, is_forbidden, is_from_member, is_gone};
+use super::peer::{Patience, REVIEW_PAUSE, is_from_member, is_gone, is_protected};
 use super::states::ShardState;
 use super::{ShardGuard, ShardHandle};
 use carousel_commands::Now;
@@ -90,14 +91,21 @@ impl Links {
 
     /// Queues bytes for the end of this thread's iteration, and leaves an empty buffer. If the queue overflows, the link is closed and its
     /// copies must resync. Returns whether the queue is long.
-    fn send(&mut self, handle: &ShardHandle, shard: ShardId, remote: Remote, bytes: &mut Vec<u8>) -> bool {
-        self.bytes += bytes.len() as u64;
+    fn send(
+        &mut self,
+        handle: &ShardHandle,
+        shard: ShardId,
+        remote: Remote,
+        shared: Vec<Bytes>,
+        bytes: &mut Vec<u8>,
+    ) -> bool {
+        self.bytes += total_bytes(&shared, bytes) as u64;
         let Some(End { link, .. }) = self.ends.get(&remote) else {
             *bytes = Vec::new();
             return false;
         };
         // These bytes do not count: one large write does not make a replica slow.
-        let before = queued_bytes(link.send(bytes));
+        let before = queued_bytes(link.send_after(shared, bytes));
         if before > PEER_OUT_BYTES_MAX {
             handle.close_link(shard, link);
         }
@@ -108,6 +116,11 @@ impl Links {
     fn to_primaries(&self) -> impl Iterator<Item = &Link> {
         self.ends.iter().filter(|(remote, _)| matches!(remote, Remote::Primary(_))).map(|(_, end)| &end.link)
     }
+}
+
+#[inline]
+fn total_bytes(shared: &[Bytes], bytes: &[u8]) -> usize {
+    shared.iter().map(Bytes::len).sum::<usize>() + bytes.len()
 }
 
 /// Bytes that wait behind those being sent. One long piece does not count: a single record may exceed any limit.
@@ -131,7 +144,7 @@ impl ShardHandle {
         self.spawn_freezable(async move {
             while !is_gone(&handle.enter_own(), node) {
                 current::sleep(pause).await;
-                if let Some(link) = handle.open_link(node, remote).await
+                if let Some(link) = handle.open_link(node, remote, Purpose::Replication).await
                     && let mut shard = handle.enter_own()
                     && shard.allows(&link)
                 {
@@ -200,14 +213,8 @@ impl ShardGuard<'_> {
         self.receive(None);
     }
 
-    /// Closes a link's connection if that is forbidden by now. It may be much older than the link.
     fn allows(&self, link: &Link) -> bool {
-        let origin @ &Origin { is_proven, is_encrypted, .. } = link.connection().origin();
-        let is_forbidden = is_forbidden(self, origin.peer(), Protection { is_proven, is_encrypted });
-        if is_forbidden {
-            link.connection().close();
-        }
-        !is_forbidden
+        is_protected(self.handle, link) && !is_gone(self, link.connection().origin().peer())
     }
 
     /// This shard's log must work: a replica that cannot acknowledge should be out of sync, so that its primary knows.
@@ -225,7 +232,7 @@ impl ShardGuard<'_> {
     pub(super) fn receive(&mut self, connection: Option<ConnectionId>) {
         let Self { id: shard, handle, .. } = *self;
         let is_own = self.is_own();
-        let ShardState { core, links: Links { ends, bytes: total_bytes, spare, .. }, .. } = &mut **self;
+        let ShardState { core, links: Links { ends, bytes: all_bytes, spare, .. }, .. } = &mut **self;
         let mut must_end = connection.is_none();
         let mut closed = Vec::new();
         for (&remote, end) in &mut *ends {
@@ -250,7 +257,7 @@ impl ShardGuard<'_> {
                 end.state = state;
             }
             if !bytes.is_empty() && end.state == LinkState::Open {
-                *total_bytes += bytes.len() as u64;
+                *all_bytes += bytes.len() as u64;
                 end.pause = Duration::ZERO;
                 if may_be_bulk && bytes.len() > VISITED_BULK_BYTES_MAX {
                     handle.time_bulk_input(core, bytes.len(), |core| {
@@ -292,9 +299,9 @@ impl ShardGuard<'_> {
         let handle = self.handle;
         let mut lagging_bytes = None;
         let ShardState { core, links, .. } = &mut **self;
-        core.peers().send_with(|peer, bytes| {
-            let len = bytes.len();
-            if links.send(handle, id, Remote::Replica(peer), bytes) {
+        core.peers().send_with(|peer, shared, bytes| {
+            let len = total_bytes(&shared, bytes);
+            if links.send(handle, id, Remote::Replica(peer), shared, bytes) {
                 lagging_bytes = lagging_bytes.max(Some(len));
             }
         });
@@ -307,7 +314,7 @@ impl ShardGuard<'_> {
     pub(super) fn send_to_primaries(&mut self, answers: &mut Vec<(LinkId, Vec<u8>)>) {
         let Self { id, handle, .. } = *self;
         for (link, mut bytes) in answers.drain(..) {
-            self.links.send(handle, id, Remote::Primary(link), &mut bytes);
+            self.links.send(handle, id, Remote::Primary(link), Vec::new(), &mut bytes);
             self.core.peers().recycle_answer(link, bytes);
         }
     }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use carousel_cluster::config::ClusterState;
+use carousel_lane::Purpose;
 use carousel_node::{OpenLog, ToShard};
 use carousel_protocol::{Incarnation, ShardId};
 use carousel_runtime::current;
@@ -51,7 +52,10 @@ pub(crate) async fn run(handle: Rc<ShardHandle>, mut mailbox: Mailbox<Message>, 
                 ) => handle.deliver(message),
                 _ if handle.is_frozen() || !deferred.is_empty() => deferred.push(message),
                 Message::Control(message) => handle.deliver(message),
-                Message::Link(link) => handle.enter_own().accept(link),
+                Message::Link(link) => match link.purpose() {
+                    Purpose::Replication => handle.enter_own().accept(link),
+                    Purpose::Calls => handle.tell_router(ToRouter::Link(link)),
+                },
                 Message::Flush => handle.take_over_work(),
             }
         }
@@ -129,7 +133,6 @@ impl ShardHandle {
                 self.wake_waiting();
             }
             ToShard::ChangeMode(work, reply) => self.tell_router(ToRouter::ChangeMode(work, reply)),
-            ToShard::ProxyLink { hello, stream } => self.tell_router(ToRouter::Link(hello, stream)),
             ToShard::Lease { version, until_ns } => {
                 self.enter_own().core.control().grant_lease(version, until_ns)
             }

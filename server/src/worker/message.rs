@@ -2,7 +2,6 @@
 
 use carousel_node::ToShard;
 use carousel_node::{ModeReply, ModeWork};
-use carousel_peer::hello::ShardLinkHello;
 use carousel_protocol::{ShardId, SlotId};
 use futures::channel::oneshot;
 
@@ -17,7 +16,7 @@ pub enum Message {
     Work(Work),
     /// Another thread leaves the input of the shard's links, or the end of its iteration, to this one.
     Flush,
-    /// A remote primary has opened a link to the shard.
+    /// Another node has opened a link to the shard.
     Link(carousel_lane::Link),
     /// The journal has made writes to this shard's log durable.
     Journaled(ShardId),
@@ -38,8 +37,10 @@ impl Message {
 
 /// What a shard's worker leaves to the router of its thread.
 pub(crate) enum ToRouter {
-    /// See [`ToShard::ProxyLink`].
-    Link(ShardLinkHello, carousel_tls::Socket),
+    /// Another node has opened a link for calls to the shard.
+    Link(carousel_lane::Link),
+    /// The thread that has served the calls to the shard stands still.
+    Stall,
     /// See [`ToShard::ChangeMode`].
     ChangeMode(ModeWork, ModeReply),
     /// The node has published another map.

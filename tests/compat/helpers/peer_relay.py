@@ -13,13 +13,16 @@ import harness
 from ports import Client
 
 #: Variants of `Hello`.
-CALLS, PROXY, REPLICATION = 0, 2, 3
-#: The kind, link number and value of a frame on a replication connection, and two of the kinds.
+CALLS, LANE = 0, 3
+#: The kind, link number and value of a frame on a connection between lanes.
 FRAME = struct.Struct("<BII")
-OPEN, DATA = 1, 2
+#: Kinds of frames. The first two open a link.
+REPLICATION, PROXY, DATA = 1, 5, 2
 PRELUDE_BYTES = 8
 #: Of a message of the handshake.
 LENGTH_BYTES = 2
+#: The messages of the handshake that each side sends, if both have the secret.
+DIALLER_MESSAGES, LISTENER_MESSAGES = 1, 2
 #: The dialler's id in the body of a hello. The variant and the cluster's id come before it.
 DIALLER = slice(21, 41)
 #: The same in a hello for calls, which names no cluster.
@@ -69,15 +72,21 @@ class Flow:
     def send(self, data):
         with suppress(OSError):
             self.sink.sendall(data)
-        if self.has_ended:
+        if self.has_ended and not self.holds_end():
             shut(self.sink, socket.SHUT_WR)
 
+    def holds_end(self):
+        return False
 
-class ShardFlow:
-    """The frames of one dialling shard, which can be held while those of the others pass."""
 
-    def __init__(self, lane):
-        self.lane, self.waiting, self.is_held = lane, bytearray(), False
+class PartFlow:
+    """Some frames of a connection between lanes, which can be held while the others pass."""
+
+    def __init__(self, lane, whole=None):
+        self.lane, self.whole, self.source, self.sink = lane, whole, lane.source, lane.sink
+        self.waiting, self.is_held = bytearray(), False
+        #: The parts of this one, by the dialling shard.
+        self.shards = defaultdict(lambda: PartFlow(lane, self))
 
     def hold(self):
         with self.lane.lock:
@@ -86,54 +95,91 @@ class ShardFlow:
     def release(self):
         with self.lane.lock:
             self.is_held = False
-            self.lane.pass_on()
+            if not self.lane.is_held:
+                self.lane.pass_on()
+
+    @property
+    def has_ended(self):
+        return self.lane.has_ended
+
+    def take(self):
+        """The frames that may pass."""
+        for part in list(self.shards.values()):
+            self.waiting += part.take()
+        if self.is_held:
+            return b""
+        frames, self.waiting = self.waiting, bytearray()
+        return frames
+
+    def holds_any(self):
+        return self.is_held or any(part.holds_any() for part in list(self.shards.values()))
 
 
 class LaneFlow(Flow):
-    """The requests on a replication connection, which the shards of a node share."""
+    """One direction of a connection between lanes. `opened` has the kind and the dialling shard of each link."""
 
-    def __init__(self, source, sink):
+    def __init__(self, source, sink, opened, handshake_messages):
         super().__init__(source, sink)
-        self.shards, self.by_link = defaultdict(lambda: ShardFlow(self)), {}
-        self.has_proved = False
+        self.opened, self.handshake_messages = opened, handshake_messages
+        self.parts = {kind: PartFlow(self) for kind in (REPLICATION, PROXY)}
 
-    def take_proof(self):
-        """The dialler's part of the handshake, which precedes the frames. It is empty until it has arrived whole."""
-        size = LENGTH_BYTES + int.from_bytes(self.waiting[:LENGTH_BYTES], "little")
-        self.has_proved = len(self.waiting) >= size
-        proof = self.waiting[: size * self.has_proved]
-        del self.waiting[: len(proof)]
-        return proof
+    def take_handshake(self):
+        """The messages that precede the frames, as far as they have arrived whole."""
+        messages = bytearray()
+        while self.handshake_messages:
+            size = LENGTH_BYTES + int.from_bytes(self.waiting[:LENGTH_BYTES], "little")
+            if len(self.waiting) < size:
+                break
+            messages += self.waiting[:size]
+            del self.waiting[:size]
+            self.handshake_messages -= 1
+        return messages
 
     def pass_on(self):
-        passed = bytearray() if self.has_proved else self.take_proof()
-        while self.has_proved and len(self.waiting) >= FRAME.size:
+        passed = self.take_handshake()
+        while not self.handshake_messages and len(self.waiting) >= FRAME.size:
             kind, link, value = FRAME.unpack_from(self.waiting)
             size = FRAME.size + (value if kind == DATA else 0)
             if len(self.waiting) < size:
                 break
-            if kind == OPEN:
-                self.by_link[link] = self.shards[value & 0xFFFF]
-            # Links must open in the order of their numbers.
-            (passed if kind == OPEN else self.by_link[link].waiting).extend(self.waiting[:size])
+            if kind in self.parts:
+                self.opened[link] = kind, value & 0xFFFF
+                # Links must open in the order of their numbers.
+                passed += self.waiting[:size]
+            else:
+                purpose, shard = self.opened[link]
+                self.parts[purpose].shards[shard].waiting += self.waiting[:size]
             del self.waiting[:size]
-        for shard in list(self.shards.values()):
-            if not shard.is_held:
-                passed += shard.waiting
-                shard.waiting.clear()
-        self.send(passed)
+        self.send(passed + b"".join(part.take() for part in self.parts.values()))
+
+    def holds_end(self):
+        return any(part.holds_any() for part in self.parts.values())
 
 
 class Link:
-    def __init__(self, hello, dialler, listener):
-        self.hello = hello
-        self.dialler_id = hello[CALLER if hello[0] == CALLS else DIALLER].hex()
-        self.requests = (LaneFlow if hello[0] == REPLICATION else Flow)(dialler, listener)
-        self.responses = Flow(listener, dialler)
+    def __init__(self, requests, responses):
+        self.requests, self.responses = requests, responses
 
     def break_at_dialler(self):
-        """The dialler sees the link end, and gets no more responses. Held requests can still reach the listener."""
+        """The dialler sees the connection end. Held requests can still reach the listener."""
         shut(self.requests.source)
+
+
+class Connection(Link):
+    def __init__(self, hello, dialler, listener):
+        self.dialler_id = hello[CALLER if hello[0] == CALLS else DIALLER].hex()
+        self.opened = {}
+        if hello[0] == LANE:
+            requests = LaneFlow(dialler, listener, self.opened, DIALLER_MESSAGES)
+            super().__init__(requests, LaneFlow(listener, dialler, self.opened, LISTENER_MESSAGES))
+        else:
+            super().__init__(Flow(dialler, listener), Flow(listener, dialler))
+
+    def has(self, kind):
+        return any(purpose == kind for purpose, _ in list(self.opened.values()))
+
+    def part(self, kind):
+        return Link(self.requests.parts[kind], self.responses.parts[kind])
 
 
 class Relay:
@@ -180,7 +226,7 @@ class Relay:
             hello = dialler.recv(int.from_bytes(prelude[6:], "little"), socket.MSG_WAITALL)
             if not hello:
                 return
-            link = Link(hello, dialler, listener)
+            link = Connection(hello, dialler, listener)
             with self.changed:
                 self.changed.wait_for(lambda: link.dialler_id not in self.blocked_ids)
                 listener.sendall(prelude + hello)
@@ -199,9 +245,9 @@ def id_of(node):
 
 def links(kind, dialler, *listeners):
     """The open links of one kind from a node to others."""
-    node_id = bytes.fromhex(id_of(dialler))
+    node_id = id_of(dialler)
     accepted = [link for node in listeners for link in node.relay.links.copy()]
-    found = [link for link in accepted if link.hello[0] == kind and link.hello[DIALLER] == node_id]
+    found = [link.part(kind) for link in accepted if link.dialler_id == node_id and link.has(kind)]
     assert found, f"{dialler.name} has no link of kind {kind}"
     return found
 

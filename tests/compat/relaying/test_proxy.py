@@ -363,7 +363,7 @@ def test_a_transaction_beyond_a_limit_changes_and_holds_nothing(connect, keys):
     assert raw.call("SET", keys[0], "kept") == OK
     assert raw.call("DEL", *keys, *range(100_000)).startswith(b"-LIMIT ")
     assert raw.call("MSET", keys[0], bytes(33 << 20), keys[1], bytes(33 << 20)).startswith(b"-LIMIT ")
-    for rest in ("while true do end", "redis.call('SET', 'undeclared' .. table.concat(redis.call('TIME')), 1)"):
+    for rest in ("while true do end", "redis.call('SET', 'undeclared' .. os.clock(), 1)"):
         assert raw.call("EVAL", f"redis.call('DEL', KEYS[1]) {rest}", 3, *keys).startswith(b"-LIMIT ")
     assert raw.call("KEYS", "*") == bulks(keys[0]) and raw.call("GET", keys[0]) == b"$4\r\nkept\r\n"
     assert_free(raw, keys)

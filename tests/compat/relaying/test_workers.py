@@ -97,3 +97,24 @@ def test_messages_arrive_once_and_in_order_although_their_link_breaks(nodes, los
         publisher.replies(100)
         publisher.call("PUBLISH", lost, "last")
         assert [message[2] for message in subscriber.replies(102)] == ["first", *map(str, range(100)), "last"]
+
+
+@pytest.mark.parametrize("kind", ["list", "group"])
+def test_a_burst_gives_each_worker_one_job(nodes, kind):
+    key, count = f"burst:{kind}", 300
+    if kind == "list":
+        wait, burst = ["BLPOP", key, 0], [["RPUSH", key, *range(count)]]
+    else:
+        wait = ["XREADGROUP", "GROUP", "group", "worker", "COUNT", 1, "BLOCK", 0, "STREAMS", key, ">"]
+        burst = [["XADD", key, "*", "job", job] for job in range(count)]
+        assert ask(nodes[0].port, "XGROUP", "CREATE", key, "group", "$", "MKSTREAM") == "OK"
+    with ExitStack() as stack:
+        producer = stack.enter_context(Client(nodes[0].port))
+        workers = [stack.enter_context(Client(nodes[number % 3].port)) for number in range(count)]
+        for worker in workers:
+            worker.send(wait)
+        eventually("all workers wait", lambda: int(info(nodes[0], "clients")["blocked_clients"]) >= count)
+        producer.pipeline(*burst)
+        replies = [worker.reply() for worker in workers]
+    jobs = [reply[1] if kind == "list" else reply[0][1][0][1][1] for reply in replies]
+    assert sorted(map(int, jobs)) == list(range(count))

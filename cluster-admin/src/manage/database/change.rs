@@ -29,6 +29,8 @@ const WALKED_KEYS_PER_MS: u64 = 2000;
 const INTERRUPTED: i32 = 130;
 
 const GOES_ON: &str = "the change goes on in the cluster. Run the same command to wait for it, or `cluster-admin database cancel` to take it back";
+const NO_ORDER: &str = "commands on spread keys may overtake each other in a pipeline, as in Redis Cluster. \
+                        Where their order matters, write with MULTI and read with MGET";
 
 /// The options of every change of mode.
 #[derive(Debug, Default, Args)]
@@ -77,6 +79,9 @@ pub async fn change(
         .collect();
     let changed: Vec<_> =
         before.databases.iter().filter(|one| chosen(one.number) && rule_of(one) != *goal).collect();
+    if changed.iter().any(|one| !goal.is_within(&rule_of(one))) {
+        format.progress(NO_ORDER);
+    }
     let has_keys = before.mode_change.is_none() && changed.iter().any(|one| one.keys > 0);
     let mut returning = None;
     if args.dry_run || has_keys {

@@ -126,8 +126,12 @@ impl Pipeline {
     ) -> Attempt {
         let request = requester.routed_caller().request(request.spec, slot, request.argv);
         let handle = &requester.handle;
-        let is_free =
-            self.outbox.relay.borrow_mut().as_mut().is_none_or(|relay| relay.sender.may_overtake(slot));
+        let is_free = self
+            .outbox
+            .relay
+            .borrow_mut()
+            .as_mut()
+            .is_none_or(|relay| relay.sender.may_overtake(slot, request.database));
         let shard = (is_free || self.would_wait(requester, now, slot))
             .then(|| handle.try_enter(handle.owner(slot)))
             .flatten();

@@ -11,7 +11,7 @@ use std::task::{Context, Poll, Waker};
 use carousel_cluster::planted::{Bug, is_planted};
 use carousel_commands::Now;
 use carousel_protocol::ShardId;
-use carousel_relay::{Description, DirectRequest, Options, Reach, Traits};
+use carousel_relay::{Description, DirectRequest, Options, Reach, Traits, is_long};
 use carousel_shard::command::{CommandRef, OwnedCommand, Scope};
 use carousel_shard::{CommitWait, Consistency, Request};
 use futures::FutureExt as _;
@@ -85,7 +85,8 @@ impl Pipeline {
         if !traits.writes && self.outbox.is_relay_idle() {
             return self.read_directly(requester, now, own, request, traits);
         }
-        if !may_stay_open(requester) {
+        // The relay executes a long request from its own copy, when the connection has freed its input.
+        if !may_stay_open(requester) || is_long(request.argv) {
             return None;
         }
         if traits.writes {

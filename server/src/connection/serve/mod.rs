@@ -178,6 +178,7 @@ impl Connection {
                 break;
             }
             let pause = self.run_batch(input, &mut parsing);
+            input.free_consumed();
             let may_move = matches!(pause, Pause::NeedInput(_) | Pause::Behind(_));
             match pause {
                 Pause::NeedInput(more) => {

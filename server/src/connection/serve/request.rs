@@ -40,7 +40,10 @@ impl Connection {
         let start = self.pipeline.out().len();
         // A script is shown before its commands.
         let replied = Ended::Replied { is_shown: spec.is_script(), spent_ns: None };
-        let ended = match self.begin(now, &request) {
+        let ended = match self
+            .begin(now, &request)
+            .map_err(|refusal| self.requester.without_early_redirection(refusal))
+        {
             Ok(Begun::Replied) => replied,
             Ok(Begun::Reconfigured) => {
                 self.meter.settings = self.requester.handle.settings().timing;

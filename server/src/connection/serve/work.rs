@@ -62,6 +62,7 @@ impl Connection {
                 self.end(command.spec, command.argv(), 0, replied);
             }
             Err(Failure::Refused(refusal)) => {
+                let refusal = self.requester.without_early_redirection(refusal);
                 let refusal = if is_exec { refusal_of_exec(refusal) } else { refusal };
                 self.end(command.spec, command.argv(), 0, Ended::Refused(refusal));
             }

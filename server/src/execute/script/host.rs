@@ -132,6 +132,9 @@ impl Host<'_> {
             run.declare(&shard.core.tables, argv.skip(3).iter().take(program.key_count));
             Some(run)
         });
+        if let Keyspace::Copied(copies) = &mut context.keyspace {
+            engine.seed(copies.next_seed());
+        }
         let mut host = Host {
             watched,
             handle,
@@ -258,10 +261,14 @@ impl Host<'_> {
             self.context.publish_unrelayed(command, out);
             return Ok(());
         }
-        let Context { handle, caller, .. } = &mut *self.context;
+        let Context { handle, caller, keyspace, .. } = &mut *self.context;
+        let now = match keyspace {
+            Keyspace::Copied(copies) => copies.time.unwrap_or_else(|| handle.now()),
+            _ => handle.now(),
+        };
         self.session.database = caller.database.plain();
         self.session.version = caller.version;
-        execute_in_session(&command, self.session, handle, out, handle.now());
+        execute_in_session(&command, self.session, handle, out, now);
         if command.spec.id == CommandId::Select {
             caller.database = handle.node.map().state.databases.route(self.session.database);
         }

@@ -24,7 +24,7 @@ use carousel_shard::Refusal;
 use carousel_shard::command::{Caller, OwnedCommand};
 
 use self::host::Host;
-pub(crate) use self::program::{Program, cache, cached, may_write_by_flags};
+pub(crate) use self::program::{Program, cache, cached, is_known_as_quick, may_write_by_flags};
 use super::context::{Context, Keyspace, Restart};
 use super::coroutine::{Stack, Suspender};
 use super::messages::Finished;

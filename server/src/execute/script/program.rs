@@ -82,6 +82,13 @@ pub(crate) fn may_write_by_flags(handle: &ShardHandle, spec: &CommandSpec, argv:
     spec.may_write() && !has_no_writes()
 }
 
+/// Whether a script is known, and does not [take long](Program::may_take_long). As [`may_write_by_flags`], it adds none to the cache.
+pub(crate) fn is_known_as_quick(handle: &ShardHandle, spec: &CommandSpec, argv: Argv<'_>) -> bool {
+    let is_new = matches!(spec.id, CommandId::Eval | CommandId::EvalRo)
+        && cached(handle, carousel_script::Sha::of(argv.get(1)).to_string().as_bytes()).is_none();
+    !is_new && Program::find(handle, spec, argv).is_ok_and(|program| !program.may_take_long())
+}
+
 impl Program {
     /// See [`Script::is_confined`].
     pub(crate) fn is_confined(&self) -> bool {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use carousel_commands::Now;
 use carousel_node::metrics::UsedPrefixes;
 use carousel_protocol::{Database, SlotId};
 use carousel_relay::report::Report;
@@ -43,6 +44,10 @@ pub(crate) struct Copies {
     pub(crate) workspace: Workspace,
     /// The prefixes of the keys that scripts have used, declared or not.
     pub(crate) prefixes: UsedPrefixes,
+    /// See [`Computation::time`].
+    pub(crate) time: Option<Now>,
+    /// The seed of the next script's `math.random`.
+    seed: u64,
     messages: Vec<OwnedCommand>,
     message_bytes: usize,
     until_ns: u64,
@@ -71,6 +76,8 @@ pub(crate) async fn compute(
     let copies = Copies {
         workspace,
         prefixes: UsedPrefixes::default(),
+        time: computation.time,
+        seed: computation.seed,
         messages: Vec::new(),
         message_bytes: 0,
         until_ns: handle.now().mono_ns + RUN_NS_MAX,
@@ -110,6 +117,12 @@ pub(crate) async fn compute(
 }
 
 impl Copies {
+    /// The first state of a script's `math.random`.
+    pub(crate) fn next_seed(&mut self) -> u64 {
+        self.seed = self.seed.rotate_left(17).wrapping_add(1);
+        self.seed
+    }
+
     /// Keeps a script's message for the commit.
     pub(crate) fn publish(&mut self, command: OwnedCommand) {
         self.message_bytes += command.memory_bytes();

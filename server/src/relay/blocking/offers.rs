@@ -247,7 +247,9 @@ impl<'a> Places<'a> {
         let source = match (router.link_to(target), command) {
             (None, Some(command)) => {
                 let waiters = Waiters { node: None, is_fenced: DirtyFlag::default(), wakeup };
-                router.handle.post(target.shard, move |handle| waiters.admit(handle, waiter, command));
+                router
+                    .handle
+                    .post(target.shard, move |handle| waiters.admit(handle, handle.id, waiter, command));
                 OfferSource::Here
             }
             (link, command) => {
@@ -284,13 +286,13 @@ pub(crate) struct Waiters {
 }
 
 impl Waiters {
-    /// Queues a waiter on this thread's shard, or tells it why not.
-    pub(crate) fn admit(&self, handle: &ShardHandle, waiter: u64, command: OwnedCommand) {
-        let admit = |slot| admit_relayed(handle, handle.now(), handle.id, slot, false);
+    /// Queues a waiter on a shard, or tells it why not.
+    pub(crate) fn admit(&self, handle: &ShardHandle, shard: ShardId, waiter: u64, command: OwnedCommand) {
+        let admit = |slot| admit_relayed(handle, handle.now(), shard, slot, false);
         let admitted = command.slots().into_iter().try_for_each(admit);
-        match admitted.and_then(|()| handle.enter_own().core.admit_database(command.database, false)) {
+        match admitted.and_then(|()| handle.enter(shard).core.admit_database(command.database, false)) {
             Ok(()) => {
-                self.add(handle.enter_own(), waiter, command);
+                self.add(handle.enter(shard), waiter, command);
             }
             Err(refusal) => Wakeup::refused(waiter, refusal).send(&self.wakeup),
         }
@@ -317,7 +319,7 @@ pub(super) fn claim_of(handle: &ShardHandle, sender: Option<NodeId>, is_fenced: 
 pub(crate) async fn await_offers(handle: &ShardHandle, shard: ShardId, mut offers: Vec<u64>, until_ns: u64) {
     while let Some(&last) = offers.last().filter(|_| handle.now().mono_ns < until_ns) {
         handle.await_news_of(shard);
-        if handle.try_enter(shard).is_some_and(|shard| !shard.core.blocked.has_offer(last)) {
+        if handle.try_enter(shard).is_some_and(|shard| !shard.core.blocked.holds_up(last)) {
             offers.pop();
         } else {
             either(handle.woken(), sleep_until(handle, Some(until_ns))).await;

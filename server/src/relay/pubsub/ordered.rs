@@ -58,7 +58,7 @@ impl Router {
         reply: &[u8],
         first_sent: Option<MapVersion>,
     ) -> Option<oneshot::Receiver<usize>> {
-        let mut requests = Requests::decode(request.into());
+        let mut requests = Requests::decode(request.to_vec());
         let options = requests.take_options(0);
         let request = requests.get(0);
         let (origin, number) = options.client.publication?;

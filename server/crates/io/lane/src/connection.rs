@@ -7,13 +7,15 @@ use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering, fence};
+use std::task::Waker;
 
-use carousel_peer::hello::ShardLinkHello;
+use bytes::Bytes;
+use carousel_peer::hello::{LinkKind, ShardLinkHello};
 use carousel_protocol::{NodeId, ShardId};
 use carousel_tls::{PolledSocket, Received, Socket};
 use parking_lot::Mutex;
 
-use crate::frame::LinkNumber;
+use crate::frame::{LinkNumber, Purpose};
 use crate::mux::{Backlog, Input, Mux, Notice, Side};
 use crate::platform::{EventFlags, PEER_CLOSED, Poller};
 
@@ -28,8 +30,10 @@ pub struct ConnectionId(pub(crate) u64);
 pub enum Event {
     /// Another node has opened a link. Nothing about it has been checked.
     Opened(Link),
-    /// A link of this shard on this connection has input. More bytes are not reported until those are taken.
+    /// A replication link of this shard on this connection has input. More bytes are not reported until those are taken.
     Input(ShardId, ConnectionId),
+    /// This task [waits](Link::poll_input) for a link that has input.
+    Wake(Waker),
 }
 
 /// What a thread has sent and received.
@@ -48,6 +52,8 @@ pub struct Traffic {
 pub struct Origin {
     /// The dialler's hello. On a shared connection, it names the first shard of each lane.
     pub hello: ShardLinkHello,
+    /// Whether it has the links of two lanes, or one link of calls.
+    pub kind: LinkKind,
     /// This node's end.
     pub side: Side,
     /// The other node has proved the secret.
@@ -89,9 +95,13 @@ impl Connection {
         // The socket is writable, so it is read at once. The TLS session may have input already.
         let interest = EventFlags::OUT;
         poller.add(socket.tcp(), id.0, interest)?;
+        let mux = match origin.kind {
+            LinkKind::Lane => Mux::new(origin.side),
+            LinkKind::Proxy => Mux::plain(origin.side),
+        };
         Ok(Self {
             id,
-            mux: Mutex::new(Mux::new(origin.side)),
+            mux: Mutex::new(mux),
             origin,
             tcp: socket.tcp().clone(),
             poller,
@@ -112,10 +122,18 @@ impl Connection {
         &self.origin
     }
 
-    /// Adds a link. `from` is the primary's shard.
-    pub(crate) fn open(self: &Arc<Self>, from: ShardId, to: ShardId) -> Link {
-        let (local, remote) = if self.origin.side == Side::Dialler { (from, to) } else { (to, from) };
-        Link { number: self.change(|mux| mux.open(local, remote)), connection: self.clone(), from, to }
+    /// Adds a link from a local shard.
+    pub(crate) fn open(self: &Arc<Self>, from: ShardId, to: ShardId, purpose: Purpose) -> Link {
+        let number = self.change(|mux| mux.open(from, to, purpose));
+        Link { connection: self.clone(), number, from, to, purpose }
+    }
+
+    /// The link of a connection that is not shared. Call it once.
+    pub(crate) fn only_link(self: &Arc<Self>) -> Option<Link> {
+        let ShardLinkHello { from_shard: from, to_shard: to, .. } = self.origin.hello;
+        let number = LinkNumber::default();
+        let link = || Link { connection: self.clone(), number, from, to, purpose: Purpose::Calls };
+        (self.origin.kind == LinkKind::Proxy).then(link)
     }
 
     /// Ends the connection. The next [`crate::Lane::poll`] closes its links.
@@ -207,8 +225,9 @@ impl Connection {
         let mut notify = |notice| {
             events.push(match notice {
                 Notice::Input(shard) => Event::Input(shard, self.id),
-                Notice::Opened { link, from, to } => {
-                    Event::Opened(Link { connection: self.clone(), number: link, from, to })
+                Notice::Wake(task) => Event::Wake(task),
+                Notice::Opened { link, from, to, purpose } => {
+                    Event::Opened(Link { connection: self.clone(), number: link, from, to, purpose })
                 }
             });
         };
@@ -244,9 +263,15 @@ pub struct Link {
     number: LinkNumber,
     from: ShardId,
     to: ShardId,
+    purpose: Purpose,
 }
 
 impl Link {
+    /// What it carries.
+    pub fn purpose(&self) -> Purpose {
+        self.purpose
+    }
+
     /// The connection that carries it.
     #[inline]
     pub fn connection(&self) -> &Connection {
@@ -265,6 +290,16 @@ impl Link {
         self.connection.change(|mux| mux.send(self.number, bytes))
     }
 
+    /// As [`Self::send`], after some bytes that stay where they are until they leave.
+    #[inline]
+    pub fn send_after(&self, shared: Vec<Bytes>, bytes: &mut Vec<u8>) -> Backlog {
+        self.connection.change(|mux| {
+            let before = (!shared.is_empty()).then(|| mux.send_shared(self.number, shared));
+            let after = mux.send(self.number, bytes);
+            before.unwrap_or(after)
+        })
+    }
+
     /// What it has not sent yet.
     pub fn backlog(&self) -> Backlog {
         self.connection.mux.lock().backlog(self.number)
@@ -275,6 +310,20 @@ impl Link {
         self.connection.change(|mux| mux.take_input(self.number, bytes_max, spare))
     }
 
+    /// Takes what has arrived on a link of calls. The next input wakes `task`, on whichever thread reads the lane.
+    pub fn poll_input(&self, task: &Waker, spare: Vec<u8>) -> Input {
+        self.connection.change(|mux| {
+            mux.await_input(self.number, task);
+            mux.take_input(self.number, usize::MAX, spare).expect("a link is here until it is removed")
+        })
+    }
+
+    /// Whether its connection has something to send.
+    #[inline]
+    pub fn needs_flush(&self) -> bool {
+        self.connection.is_due()
+    }
+
     /// Whether either side has closed it.
     pub fn is_closed(&self) -> bool {
         self.connection.mux.lock().is_closed(self.number)
@@ -283,6 +332,9 @@ impl Link {
     /// Closes it, and drops its bytes of both directions.
     pub fn close(&self) {
         self.connection.change(|mux| mux.close(self.number));
+        if self.connection.origin.kind == LinkKind::Proxy {
+            self.connection.close();
+        }
     }
 }
 

@@ -5,12 +5,13 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering, fence};
 
-use carousel_peer::hello::ShardLinkHello;
+use carousel_peer::hello::{LinkKind, ShardLinkHello};
 use carousel_tls::{Received, Socket};
 use parking_lot::RwLock;
 
 use crate::connection::{Connection, ConnectionId, Event, Link, Origin, Traffic};
 use crate::first_of_lane;
+use crate::frame::Purpose;
 use crate::mux::Side;
 use crate::platform::{EventFlags, PEER_CLOSED, Poller};
 
@@ -45,26 +46,28 @@ impl Lane {
         self.poller.is_ready()
     }
 
-    /// Takes over a connection after its handshake.
+    /// Takes over a connection after its handshake. Returns its link if it is not shared.
     ///
     /// # Errors
     /// The socket cannot be watched.
-    pub fn add(&self, origin: Origin, socket: Socket) -> io::Result<()> {
+    pub fn add(&self, origin: Origin, socket: Socket) -> io::Result<Option<Link>> {
         // A poll that finds the socket must find the connection.
         let mut connections = self.connections.write();
         let id = ConnectionId(self.next_id.fetch_add(1, Ordering::Relaxed));
         let connection = Arc::new(Connection::new(id, origin, socket, self.poller.clone())?);
-        connections.push(connection);
-        Ok(())
+        connections.push(connection.clone());
+        Ok(connection.only_link())
     }
 
     /// Opens a link between the shards of this hello, if their lanes have a connection.
-    pub fn open(&self, hello: &ShardLinkHello) -> Option<Link> {
+    pub fn open(&self, hello: &ShardLinkHello, purpose: Purpose) -> Option<Link> {
         let wanted = Self::shared_hello(hello);
         let connections = self.connections.read();
-        let fits = |origin: &Origin| origin.side == Side::Dialler && origin.hello == wanted;
+        let fits = |origin: &Origin| {
+            (origin.kind, origin.side) == (LinkKind::Lane, Side::Dialler) && origin.hello == wanted
+        };
         let connection = connections.iter().find(|connection| fits(connection.origin()))?;
-        Some(connection.open(hello.from_shard, hello.to_shard))
+        Some(connection.open(hello.from_shard, hello.to_shard, purpose))
     }
 
     /// The hello of the shared connection for a link between these shards.
@@ -152,7 +155,8 @@ mod tests {
         let listener = (10_000..11_000).find_map(|port| TcpListener::bind(("127.0.0.1", port)).ok()).unwrap();
         let dialled = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         [(Side::Dialler, dialled), (Side::Listener, listener.accept().unwrap().0)].map(|(side, socket)| {
-            let origin = Origin { hello: hello(0), side, is_proven: false, is_encrypted: false };
+            let origin =
+                Origin { hello: hello(0), kind: LinkKind::Lane, side, is_proven: false, is_encrypted: false };
             let lane = Lane::new().unwrap();
             lane.add(origin, socket.into()).unwrap();
             lane
@@ -182,8 +186,9 @@ mod tests {
         let lanes = connected();
         let mut accepted = Vec::new();
         let mut traffic = Traffic::default();
-        let links: Vec<_> = (0..8).map(|shard| lanes[0].open(&hello(shard)).unwrap()).collect();
-        assert!(lanes[0].open(&hello(8)).is_none(), "it is of another lane");
+        let links: Vec<_> =
+            (0..8).map(|shard| lanes[0].open(&hello(shard), Purpose::Replication).unwrap()).collect();
+        assert!(lanes[0].open(&hello(8), Purpose::Replication).is_none(), "it is of another lane");
         serve_until(&lanes, &mut accepted, |_| {
             links[7].take_input(0, Vec::new()).unwrap().state == crate::LinkState::Open
         });
@@ -200,7 +205,8 @@ mod tests {
         let lanes = connected();
         let mut accepted = Vec::new();
         let mut received = vec![Vec::new(); 4];
-        let links: Vec<_> = (0..4).map(|shard| lanes[0].open(&hello(shard)).unwrap()).collect();
+        let links: Vec<_> =
+            (0..4).map(|shard| lanes[0].open(&hello(shard), Purpose::Replication).unwrap()).collect();
         let pieces = || (0..3000).map(|n| vec![n as u8; if n % 1000 == 0 { 3 << 20 } else { 50 }]);
         let all = pieces().collect::<Vec<_>>().concat();
         std::thread::scope(|scope| {

@@ -1,8 +1,8 @@
-//! Connections between nodes that the replication links of several shards share.
+//! Connections between nodes that the links of several shards share.
 //!
-//! A [`Link`] is an ordered byte stream between a primary's shard and a replica's shard. A [`Lane`] is a group of up to
+//! A [`Link`] is an ordered byte stream between two shards, for replication or for calls. A [`Lane`] is a group of up to
 //! [`LANE_SHARDS`] neighbouring shards. All links from one lane to another use one [`Connection`], so one system call carries the
-//! records or the acks of all its shards. Any thread may use any of these, and none of them waits for the network.
+//! records and calls, or the acks and responses, of all its shards. Any thread may use any of these, and none of them waits for the network.
 //!
 //! | job | module |
 //! |---|---|
@@ -22,6 +22,7 @@ mod platform;
 
 use carousel_protocol::ShardId;
 pub use connection::{Connection, ConnectionId, Event, Link, Origin, Traffic};
+pub use frame::Purpose;
 pub use lane::Lane;
 pub use mux::{Backlog, Input, LinkState, Side};
 

@@ -5,11 +5,13 @@
 //! take turns.
 
 use std::collections::VecDeque;
+use std::task::Waker;
 
+use bytes::Bytes;
 use carousel_protocol::ShardId;
 use litemap::LiteMap;
 
-use crate::frame::{Frame, HEADER_BYTES, LinkNumber};
+use crate::frame::{Frame, HEADER_BYTES, LinkNumber, Purpose};
 
 /// As much as Linux lets a TCP connection have in flight by default.
 const WINDOW_BYTES: usize = 4 << 20;
@@ -27,9 +29,9 @@ const LINKS_MAX: usize = 4096;
 /// An end of a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Side {
-    /// The primaries' end, which opens the links.
+    /// The end of the primaries and callers, which opens the links.
     Dialler,
-    /// The replicas' end.
+    /// The other end.
     Listener,
 }
 
@@ -70,15 +72,17 @@ pub struct Backlog {
 }
 
 /// What a local shard must hear of.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Notice {
     Opened {
         link: LinkNumber,
         from: ShardId,
         to: ShardId,
+        purpose: Purpose,
     },
-    /// One of its links has bytes, or another state.
+    /// One of its replication links has bytes, or another state.
     Input(ShardId),
+    /// The same for the link of calls that this task waits for.
+    Wake(Waker),
 }
 
 /// The other side does not keep to the protocol.
@@ -98,13 +102,24 @@ struct Buffer {
     longest: usize,
 }
 
+/// Bytes that others may use too, or a [`Buffer`] that was queued before such.
+struct Shared {
+    bytes: Bytes,
+    longest: usize,
+}
+
 #[derive(Default)]
 struct End {
     shard: ShardId,
+    purpose: Purpose,
+    /// The task that waits for the input of calls.
+    task: Option<Waker>,
     state: LinkState,
     queued: Buffer,
     sending: Buffer,
-    /// So much of `sending` has been sent.
+    /// These leave first. `sending` is empty meanwhile.
+    shared: VecDeque<Shared>,
+    /// So much of the first of those, or of `sending`, has been sent.
     offset: usize,
     sent: u64,
     credit: usize,
@@ -118,17 +133,32 @@ struct End {
 impl End {
     #[inline]
     fn backlog(&self) -> Backlog {
-        Backlog {
+        let mut backlog = Backlog {
             queued_bytes: self.queued.bytes.len(),
             longest_queued: self.queued.longest,
             longest_sending: self.sending.longest,
             memory_bytes: self.queued.bytes.capacity() + self.sending.bytes.capacity(),
             blocked_at: (self.credit == 0 && self.has_unsent()).then_some(self.sent),
+        };
+        for (place, Shared { bytes, longest }) in self.shared.iter().enumerate() {
+            backlog.memory_bytes += bytes.len();
+            if place == 0 {
+                backlog.longest_sending = *longest;
+            } else {
+                backlog.queued_bytes += bytes.len();
+                backlog.longest_queued = backlog.longest_queued.max(*longest);
+            }
         }
+        backlog
+    }
+
+    /// The rest of the bytes that are being sent.
+    fn unsent(&self) -> &[u8] {
+        &self.shared.front().map_or(&self.sending.bytes[..], |shared| &shared.bytes)[self.offset..]
     }
 
     fn has_unsent(&self) -> bool {
-        !self.sending.bytes.is_empty() || !self.queued.bytes.is_empty()
+        !self.sending.bytes.is_empty() || !self.queued.bytes.is_empty() || !self.shared.is_empty()
     }
 
     fn ask_for_turn(&mut self, link: LinkNumber, turns: &mut VecDeque<LinkNumber>) {
@@ -137,10 +167,20 @@ impl End {
         }
     }
 
+    fn announce_input(&mut self, notify: &mut impl FnMut(Notice)) {
+        if self.purpose == Purpose::Replication {
+            notify(Notice::Input(self.shard));
+        } else if let Some(task) = self.task.take() {
+            notify(Notice::Wake(task));
+        }
+    }
+
     /// What has arrived stays, because a primary that has died may have acknowledged it.
     fn close(&mut self) {
         let input = std::mem::take(&mut self.input);
-        *self = Self { shard: self.shard, state: LinkState::Closed, input, ..Self::default() };
+        let task = self.task.take();
+        let Self { shard, purpose, .. } = *self;
+        *self = Self { shard, purpose, task, state: LinkState::Closed, input, ..Self::default() };
     }
 }
 
@@ -165,24 +205,35 @@ pub(crate) struct Mux {
     /// The link of the `Data` frame that is arriving, and its missing bytes.
     arriving: (LinkNumber, usize),
     has_ended: bool,
+    /// See [`Self::plain`].
+    is_plain: bool,
 }
 
 impl Mux {
     pub(crate) fn new(side: Side) -> Self {
         let (links, last_opened, control, turns, header, arriving, has_ended) = Default::default();
-        Self { side, links, last_opened, control, turns, header, arriving, has_ended }
+        Self { side, links, last_opened, control, turns, header, arriving, has_ended, is_plain: false }
+    }
+
+    /// Carries one link of calls without frames, as the last release does. It has the default number, and no window.
+    pub(crate) fn plain(side: Side) -> Self {
+        let mut this = Self { is_plain: true, ..Self::new(side) };
+        let end =
+            End { purpose: Purpose::Calls, state: LinkState::Open, credit: usize::MAX, ..End::default() };
+        this.links.insert(LinkNumber::default(), end);
+        this
     }
 
     /// Adds a link from a local shard.
-    pub(crate) fn open(&mut self, from: ShardId, to: ShardId) -> LinkNumber {
+    pub(crate) fn open(&mut self, from: ShardId, to: ShardId, purpose: Purpose) -> LinkNumber {
         // After a wrap, the listener ends the connection.
         self.last_opened.0 = self.last_opened.0.wrapping_add(1);
         let link = self.last_opened;
-        let mut end = End { shard: from, ..End::default() };
+        let mut end = End { shard: from, purpose, ..End::default() };
         if self.has_ended {
             end.close();
         } else {
-            Frame::Open { from, to }.encode(link, &mut self.control);
+            Frame::Open { from, to, purpose }.encode(link, &mut self.control);
         }
         self.links.insert(link, end);
         link
@@ -202,6 +253,20 @@ impl Mux {
             end.ask_for_turn(link, &mut self.turns);
         }
         reuse(bytes);
+        before
+    }
+
+    /// As [`Self::send`], for bytes that others use too.
+    pub(crate) fn send_shared(&mut self, link: LinkNumber, shared: Vec<Bytes>) -> Backlog {
+        let end = self.links.get_mut(&link).expect("a link is here until it is removed");
+        let before = end.backlog();
+        if end.state != LinkState::Closed {
+            let earlier = [&mut end.sending, &mut end.queued].map(std::mem::take);
+            let earlier = earlier.map(|Buffer { bytes, longest }| Shared { bytes: bytes.into(), longest });
+            let new = shared.into_iter().map(|bytes| Shared { longest: bytes.len(), bytes });
+            end.shared.extend(earlier.into_iter().chain(new).filter(|shared| !shared.bytes.is_empty()));
+            end.ask_for_turn(link, &mut self.turns);
+        }
         before
     }
 
@@ -225,6 +290,12 @@ impl Mux {
         }
         reuse(&mut spare);
         Some(Input { bytes: std::mem::replace(&mut end.input, spare), state: end.state })
+    }
+
+    /// Has this task woken by the link's next input.
+    pub(crate) fn await_input(&mut self, link: LinkNumber, task: &Waker) {
+        let end = self.links.get_mut(&link).expect("a link is here until it is removed");
+        end.task = Some(task.clone());
     }
 
     /// Closes a link, and drops its bytes of both directions.
@@ -264,7 +335,7 @@ impl Mux {
         self.has_ended = true;
         for (_, end) in &mut self.links {
             end.close();
-            notify(Notice::Input(end.shard));
+            end.announce_input(notify);
         }
     }
 
@@ -274,32 +345,38 @@ impl Mux {
 
     /// Appends the next bytes for the socket to `out`. A long buffer that comes last is not copied, but exchanged for the empty `rest`.
     pub(crate) fn transmit(&mut self, out: &mut Vec<u8>, rest: &mut Vec<u8>) {
-        if !self.control.is_empty() {
+        if self.is_plain {
+            self.control.clear();
+        } else if !self.control.is_empty() {
             out.append(&mut self.control);
         }
         while out.len() < TRANSMIT_BYTES
             && let Some(link) = self.turns.pop_front()
         {
             let Some(end) = self.links.get_mut(&link).filter(|end| end.has_turn) else { continue };
-            if end.sending.bytes.is_empty() {
+            if end.sending.bytes.is_empty() && end.shared.is_empty() {
                 std::mem::swap(&mut end.sending, &mut end.queued);
             }
-            let left = end.sending.bytes.len() - end.offset;
+            let left = end.unsent().len();
             let is_moved = (MOVED_BYTES_MIN..=end.credit.min(TRANSMIT_BYTES)).contains(&left)
                 && end.offset == 0
+                && end.shared.is_empty()
                 && end.queued.bytes.is_empty()
                 && self.turns.is_empty();
             let bytes = if is_moved { left } else { left.min(end.credit).min(TURN_BYTES) };
-            Frame::Data(bytes as u32).encode(link, out);
+            if !self.is_plain {
+                Frame::Data(bytes as u32).encode(link, out);
+            }
             if is_moved {
                 std::mem::swap(&mut end.sending.bytes, rest);
             } else {
-                out.extend_from_slice(&end.sending.bytes[end.offset..][..bytes]);
+                out.extend_from_slice(&end.unsent()[..bytes]);
             }
             end.offset += bytes;
             end.sent += bytes as u64;
             end.credit -= bytes;
             if bytes == left {
+                end.shared.pop_front();
                 reuse(&mut end.sending.bytes);
                 end.sending.longest = 0;
                 end.offset = 0;
@@ -315,6 +392,9 @@ impl Mux {
         mut bytes: &[u8],
         notify: &mut impl FnMut(Notice),
     ) -> Result<(), Violation> {
+        if self.is_plain {
+            self.arriving.1 = bytes.len();
+        }
         while !bytes.is_empty() {
             let (link, missing) = self.arriving;
             let wanted = if missing > 0 { missing } else { HEADER_BYTES - self.header.len() };
@@ -347,11 +427,11 @@ impl Mux {
         let Some(end) = self.links.get_mut(&link).filter(|end| end.state == LinkState::Open) else {
             return Ok(());
         };
-        if end.taken + end.input.len() + data.len() > WINDOW_BYTES {
+        if end.taken + end.input.len() + data.len() > WINDOW_BYTES && !self.is_plain {
             return Err(Violation::Window);
         }
         if end.input.is_empty() {
-            notify(Notice::Input(end.shard));
+            end.announce_input(notify);
         }
         end.input.reserve(data.len() + self.arriving.1.min(TURN_BYTES));
         end.input.extend_from_slice(data);
@@ -365,29 +445,35 @@ impl Mux {
         notify: &mut impl FnMut(Notice),
     ) -> Result<(), Violation> {
         match (frame, self.links.get_mut(&link).filter(|end| end.state != LinkState::Closed)) {
-            (Frame::Open { from, to }, _) => {
+            (Frame::Open { from, to, purpose }, _) => {
                 if self.side == Side::Dialler || link <= self.last_opened || self.links.len() >= LINKS_MAX {
                     return Err(Violation::Open);
                 }
                 self.last_opened = link;
                 self.links.insert(
                     link,
-                    End { shard: to, state: LinkState::Open, credit: WINDOW_BYTES, ..End::default() },
+                    End {
+                        shard: to,
+                        purpose,
+                        state: LinkState::Open,
+                        credit: WINDOW_BYTES,
+                        ..End::default()
+                    },
                 );
                 Frame::Credit(WINDOW_BYTES as u32).encode(link, &mut self.control);
-                notify(Notice::Opened { link, from, to });
+                notify(Notice::Opened { link, from, to, purpose });
             }
             (Frame::Data(bytes), _) => self.arriving = (link, bytes as usize),
             (Frame::Credit(bytes), Some(end)) => {
                 end.credit = end.credit.saturating_add(bytes as usize);
                 end.ask_for_turn(link, &mut self.turns);
                 if std::mem::replace(&mut end.state, LinkState::Open) == LinkState::Opening {
-                    notify(Notice::Input(end.shard));
+                    end.announce_input(notify);
                 }
             }
             (Frame::Close, Some(end)) => {
                 end.close();
-                notify(Notice::Input(end.shard));
+                end.announce_input(notify);
             }
             (Frame::Credit(_) | Frame::Close, None) => {}
         }

@@ -38,9 +38,9 @@ pub enum Hello {
     Rpc(RpcHello),
     #[doc(hidden)]
     Retired1(Retired),
-    /// Calls from a proxy to a shard.
+    /// One thread's calls to a shard, in the protocol of the last release.
     ProxyLink(ShardLinkHello),
-    /// The replication links between two lanes, each named by its first shard.
+    /// The links between two lanes, each named by its first shard.
     Lane(ShardLinkHello),
 }
 

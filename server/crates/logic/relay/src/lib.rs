@@ -29,4 +29,6 @@ pub use sender::{
     Action, Answered, CallId, CopiedResults, DirectRequest, Fate, PAUSE_NS_MAX, REROUTED_NS_MAX, RequestId,
     Sender, Time, outcome_unknown,
 };
-pub use wire::{Batch, ClientMarks, Options, Requests, Status, append, encode, next_result, put_result};
+pub use wire::{
+    Batch, ClientMarks, Options, Requests, Status, append, encode, is_long, next_result, put_result,
+};

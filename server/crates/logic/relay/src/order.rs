@@ -2,13 +2,15 @@
 //!
 //! Requests on one slot keep their order. Others may overtake each other, except where applications depend on it:
 //!
+//! * An application that spreads only some prefixes treats its other keys as those of one server. So in a partly sharded database, a
+//!   request in the home and the spread requests around it each wait for the replies to the earlier ones.
 //! * A producer stores a job and then pushes its name to a queue. So a push waits for the commit of earlier writes to other slots.
 //! * A subscriber reads what a message is about. So a message waits for the execution of all earlier requests. While replicas
 //!   hold read leases, it also waits for the commit of the earlier writes, because the subscriber may read at one of them.
 
 use carousel_cluster::SlotMask;
-use carousel_protocol::SlotId;
 use carousel_protocol::command_table::{CommandId, CommandSpec, Flags};
+use carousel_protocol::{Database, SlotId};
 
 /// What a request uses. The driver executes all but those on one slot.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -50,6 +52,8 @@ pub struct Traits {
     pub queued: u32,
     /// Its reply waits for so many copies, in place of the cluster's W.
     pub write_quorum: Option<u8>,
+    /// The home of its database, if that is partly sharded. The sender sets it.
+    pub home: Option<SlotId>,
 }
 
 /// All that the order of a client's requests needs to know of one.
@@ -101,6 +105,45 @@ impl Traits {
     }
 }
 
+/// The parts of a partly sharded database that some requests use.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Parts {
+    home: bool,
+    spread: bool,
+}
+
+impl Parts {
+    /// The parts of a database that has this home.
+    #[inline]
+    pub(crate) fn of(reach: &Reach, home: Option<SlotId>) -> Self {
+        let Some(home) = home else { return Self::default() };
+        match reach {
+            Reach::Slot(slot) => Self { home: *slot == home, spread: *slot != home },
+            Reach::Slots(slots) => Self { home: slots.contains(&home), spread: true },
+            Reach::Any => Self { home: true, spread: true },
+            Reach::Message => Self::default(),
+        }
+    }
+
+    #[inline]
+    pub(crate) fn add(&mut self, other: Self) {
+        self.home |= other.home;
+        self.spread |= other.spread;
+    }
+
+    /// Whether a request on these parts waits for earlier ones on those.
+    #[inline]
+    pub(crate) fn follows(self, earlier: Self) -> bool {
+        self.home && earlier.spread || self.spread && earlier.home
+    }
+}
+
+/// The home of a partly sharded database.
+#[inline]
+pub(crate) fn home_beside_spread_keys(database: Database) -> Option<SlotId> {
+    database.rules().and(database.layout()).map(|(home, ..)| home)
+}
+
 /// How far a request without a reply has come.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Progress {
@@ -142,6 +185,7 @@ pub(crate) struct Earlier {
     stores: SomeSlots,
     /// The slots of those that [may publish](Traits::publishes). One slot keeps the order of its messages.
     publishing: SomeSlots,
+    parts: Parts,
     has_any: bool,
     has_messages: bool,
     has_unexecuted: bool,
@@ -156,13 +200,14 @@ impl Earlier {
 
     #[inline]
     pub(crate) fn allows_nothing(&self) -> bool {
-        self.are_all_closed || self.widening == SomeSlots::Several
+        self.are_all_closed || self.widening == SomeSlots::Several || self.parts.follows(self.parts)
     }
 
     #[inline]
     pub(crate) fn allows(&self, reach: &Reach, traits: Traits, has_lease_holders: bool) -> bool {
         let is_stored = |own: SomeSlots| !traits.pushes || self.stores.is_within(own);
-        !(self.are_all_closed || traits.publishes && self.has_messages)
+        let follows_other_part = Parts::of(reach, traits.home).follows(self.parts);
+        !(self.are_all_closed || follows_other_part || traits.publishes && self.has_messages)
             && match reach {
                 Reach::Slot(slot) => {
                     self.closed.as_ref().is_none_or(|closed| !closed.contains(*slot))
@@ -202,6 +247,7 @@ impl Earlier {
                 self.widening.add(slot);
             }
         }
+        self.parts.add(Parts::of(reach, traits.home));
         self.has_any = true;
         self.has_writes |= traits.writes && *reach != Reach::Message;
         self.are_all_closed |= matches!(reach, Reach::Any);

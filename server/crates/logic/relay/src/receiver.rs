@@ -260,7 +260,6 @@ impl Receiver {
 mod tests {
     use carousel_protocol::Epoch;
     use carousel_protocol::resp::Version;
-    use carousel_shard::distributed::Blob;
     use carousel_shard::testing::request;
 
     use super::*;
@@ -271,7 +270,7 @@ mod tests {
             first: Ticket { origin: 1, number, epoch: Epoch(0) },
             has_receipts: true,
             open_from,
-            requests: Blob::default(),
+            requests: Default::default(),
         };
         let [own, other] = [1, 2].map(|slot| SlotId::new(slot).unwrap());
         for (length, open_from, is_kept) in

@@ -14,7 +14,7 @@ const EVENT_BYTES_MAX: usize = 16 << 20;
 const ERROR_BYTES_KEPT: usize = 40;
 
 /// Which events the client's node wants.
-#[derive(Clone, Copy, Serialize, Deserialize)]
+#[derive(Default, Clone, Copy, Serialize, Deserialize)]
 pub struct Wanted {
     /// All commands.
     pub is_monitored: bool,

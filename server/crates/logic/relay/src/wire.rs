@@ -16,6 +16,7 @@
 
 use std::ops::Range;
 
+use bytes::Bytes;
 use carousel_protocol::command_table::{CommandSpec, lookup};
 use carousel_protocol::prefixes::Rules;
 use carousel_protocol::resp::{ArgRange, Argv, Version};
@@ -23,8 +24,9 @@ use carousel_protocol::{Database, SlotId};
 use carousel_shard::Request;
 use carousel_shard::command::OwnedCommand;
 use carousel_shard::distributed::{Blob, Check};
+use carousel_shard::limits::SHARED_BYTES_MIN;
 use carousel_shard::receipts::Ticket;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use smallvec::SmallVec;
 
 const RESP3: u8 = 1;
@@ -47,7 +49,16 @@ pub struct Batch {
     /// The number of the first request to this shard that has had no response yet.
     pub open_from: u64,
     /// See the module.
-    pub requests: Blob,
+    #[serde(serialize_with = "serialize_bytes", deserialize_with = "deserialize_bytes")]
+    pub requests: Bytes,
+}
+
+fn serialize_bytes<S: Serializer>(bytes: &Bytes, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_bytes(bytes)
+}
+
+fn deserialize_bytes<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Bytes, D::Error> {
+    Blob::deserialize(deserializer).map(|blob| blob.0.into())
 }
 
 impl Batch {
@@ -119,12 +130,18 @@ impl postcard::ser_flavors::Flavor for Appending<'_> {
     }
 }
 
+/// Whether a request's bytes are worth sharing. Its sender keeps it apart from the others, and it has a batch to itself.
+#[inline]
+pub fn is_long(argv: Argv<'_>) -> bool {
+    argv.iter().map(<[u8]>::len).sum::<usize>() >= SHARED_BYTES_MIN
+}
+
 /// Appends a request.
 pub fn encode(out: &mut Vec<u8>, request: Request<'_>, write_quorum: Option<u8>, options: Option<&Options>) {
     let Request { slot, argv, database, version, counts_as_use, .. } = request;
     let flag = |is_set: bool, bit: u8| if is_set { bit } else { 0 };
     let marks = options.map(|options| options.client).filter(|marks| *marks != ClientMarks::default());
-    out.reserve(16 + 4 * argv.len() + argv.parts().0.len());
+    out.reserve(32 + 4 * argv.len() + argv.parts().0.len());
     let [s0, s1] = database.home().unwrap_or(slot).get().to_le_bytes();
     let [d0, d1] = database.get().to_le_bytes();
     let layout = match database.home() {
@@ -172,7 +189,7 @@ pub fn encode(out: &mut Vec<u8>, request: Request<'_>, write_quorum: Option<u8>,
 
 /// Decoded requests.
 pub struct Requests {
-    bytes: Vec<u8>,
+    bytes: Bytes,
     args: Args,
     list: SmallVec<[Decoded; 1]>,
 }
@@ -260,7 +277,8 @@ impl Decoded {
 
 impl Requests {
     /// Decodes up to the first malformed request.
-    pub fn decode(bytes: Vec<u8>) -> Self {
+    pub fn decode(bytes: impl Into<Bytes>) -> Self {
+        let bytes = bytes.into();
         let mut rest = &bytes[..];
         let mut args = Args::new();
         let mut list = SmallVec::new();

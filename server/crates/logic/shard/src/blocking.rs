@@ -161,6 +161,8 @@ struct Entry {
     notice: Option<Option<carousel_protocol::NodeId>>,
     /// It has blocked although a key had an element for it: see [`Blocked::would_overtake`].
     met_backlog: bool,
+    /// Commands may be waiting for it as the last of a [burst](Blocked::note_burst).
+    ends_burst: bool,
     stamp: Option<Stamp>,
 }
 
@@ -241,8 +243,10 @@ impl Blocked {
         self.on_several += usize::from(waiter.whole.is_some());
         self.moves.add(&waiter.request);
         let met_backlog = self.note_backlog(tables, &waiter, &places);
-        self.waiters
-            .insert(connection, Box::new(Entry { waiter, places, notice: None, met_backlog, stamp: None }));
+        self.waiters.insert(
+            connection,
+            Box::new(Entry { waiter, places, notice: None, met_backlog, ends_burst: false, stamp: None }),
+        );
     }
 
     /// The first position after `at` in a key's queue whose client waits for something else. Idle workers all wait for the same, and

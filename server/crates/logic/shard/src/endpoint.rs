@@ -42,6 +42,8 @@ impl EndpointType {
 /// Sends a client to the node that serves a slot. The port depends on the client's transport, so it is chosen last.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Redirection {
+    /// The cluster is standalone, so only a client that has asked for it is redirected.
+    pub is_standalone: bool,
     /// The slot.
     pub slot: SlotId,
     /// Its node.
@@ -56,12 +58,21 @@ impl Redirection {
     pub fn new(slot: SlotId, node: NodeId, state: &ClusterState, preferred: EndpointType) -> Box<Self> {
         let hostname = state.hostnames.get(&node).map_or("", String::as_str);
         let host = preferred.endpoint(&state.members[&node].spec.host, hostname);
-        Self::to(slot, node, host, |is_tls| state.port_for_slot(node, slot, is_tls))
+        let mut to = Self::to(slot, node, host, |is_tls| state.port_for_slot(node, slot, is_tls));
+        to.is_standalone = state.databases.is_standalone;
+        to
     }
 
     /// A redirection to this host. `port_of` gives the port for a client without TLS, and with it.
     pub fn to(slot: SlotId, node: NodeId, host: &str, port_of: impl Fn(bool) -> u16) -> Box<Self> {
-        Box::new(Self { slot, node, host: host.into(), port: port_of(false), tls_port: port_of(true) })
+        Box::new(Self {
+            is_standalone: false,
+            slot,
+            node,
+            host: host.into(),
+            port: port_of(false),
+            tls_port: port_of(true),
+        })
     }
 
     /// Clients split at the last colon, so an IPv6 address has no brackets.

@@ -74,6 +74,7 @@ pub(crate) fn offering(cx: &mut Context<'_>) -> (Primary, [FollowerId; 2]) {
 /// Takes the frames of a link.
 pub(crate) fn sent(primary: &mut Primary, peer: PeerIndex) -> Vec<ToReplica> {
     let mut frames = Frames::default();
+    primary.peers[peer].shared.drain(..).for_each(|bytes| frames.push(bytes));
     frames.push(std::mem::take(&mut primary.peers[peer].out).into());
     std::iter::from_fn(|| frames.next_to_replica().unwrap()).collect()
 }

@@ -5,6 +5,9 @@ use std::time::Duration;
 pub use carousel_cluster::limits::{REPLICAS_MAX, SHARDS_MAX};
 pub use carousel_commands::limits::*;
 
+/// A request or record of this length has a buffer of its own, which all who need it share.
+pub const SHARED_BYTES_MIN: usize = 256 << 10;
+
 /// Bytes of one inline request, as in Redis.
 pub const INLINE_BYTES_MAX: usize = 64 * 1024;
 

@@ -415,7 +415,15 @@ impl ToReplica {
 /// Appends a [`ToReplica::Record`] frame without owning the record: the hot path's encoding.
 pub(crate) fn encode_record(out: &mut Vec<u8>, record: &[u8]) {
     out.reserve(FRAME_HEADER_BYTES + record.len());
-    frame(out, 2, |out| out.extend_from_slice(record));
+    encode_record_header(out, record.len());
+    out.extend_from_slice(record);
+}
+
+/// Appends what comes before a record of this length in its frame.
+#[inline]
+pub(crate) fn encode_record_header(out: &mut Vec<u8>, record_bytes: usize) {
+    out.extend_from_slice(&u32::try_from(record_bytes).expect("a record is below 4 GiB").to_le_bytes());
+    out.push(2);
 }
 
 impl ToPrimary {
@@ -549,6 +557,10 @@ const FRAME_HEADER_BYTES: usize = 5;
 
 /// Most room made for a frame on the strength of the length that it announces; the rest of a longer one must arrive first.
 const ANNOUNCED_BYTES_TRUSTED: usize = 16 * 1024 * 1024;
+/// Beyond that, room is made for so many times what has arrived.
+const TRUST_FACTOR: usize = 32;
+/// A link's input comes in pieces of at most this length.
+const SPARE_BYTES: usize = 4 << 20;
 
 /// Cuts a link's bytes into frames; the bytes of a record stay where they were read, unless they came in pieces.
 #[derive(Debug, Default)]
@@ -582,8 +594,11 @@ impl Frames {
         }
         if self.rest.len() + bytes.len() > self.rest.capacity() {
             // Room for all of the frame at once, or else for ever twice as much: no byte is moved often.
-            let missing = self.announced().saturating_sub(self.rest.len()).min(ANNOUNCED_BYTES_TRUSTED);
-            self.rest.reserve(missing.max(self.rest.len()).max(bytes.len()));
+            let trusted = ANNOUNCED_BYTES_TRUSTED.max(TRUST_FACTOR * self.rest.len());
+            let missing = self.announced().saturating_sub(self.rest.len()).min(trusted);
+            // The input that has the end of a long frame usually has the start of the next.
+            let spare = if missing > SPARE_BYTES { SPARE_BYTES } else { 0 };
+            self.rest.reserve((missing + spare).max(self.rest.len()).max(bytes.len()));
         }
         self.rest.extend_from_slice(&bytes);
     }

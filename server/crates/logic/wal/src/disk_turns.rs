@@ -83,7 +83,11 @@ pub(crate) fn takes_turns() -> bool {
 }
 
 /// Cuts a file of `from` bytes to `to` bytes, in steps for as long as this thread must take turns.
-pub(crate) fn truncate_in_turns(from: u64, to: u64, truncate: impl Fn(u64) -> io::Result<()>) -> io::Result<()> {
+pub(crate) fn truncate_in_turns(
+    from: u64,
+    to: u64,
+    truncate: impl Fn(u64) -> io::Result<()>,
+) -> io::Result<()> {
     let mut bytes = from;
     while bytes > to + FREED_BYTES && await_turn() {
         bytes -= FREED_BYTES;

@@ -188,6 +188,18 @@ pub fn append_record_with(out: &mut Vec<u8>, header: &RecordHeader, fill: impl F
     finish_prelude(&mut out[start..]);
 }
 
+/// As [`append_record`], in the memory of a long payload.
+pub fn into_record(header: &RecordHeader, mut payload: Vec<u8>) -> Vec<u8> {
+    let payload_bytes = payload.len();
+    assert!(RECORD_HEADER_BYTES + payload_bytes <= RECORD_BYTES_MAX, "a payload of {payload_bytes} bytes");
+    payload.reserve_exact(RECORD_HEADER_BYTES);
+    payload.resize(RECORD_HEADER_BYTES + payload_bytes, 0);
+    payload.copy_within(..payload_bytes, RECORD_HEADER_BYTES);
+    payload[..RECORD_HEADER_BYTES].copy_from_slice(&header_bytes(header));
+    finish_prelude(&mut payload);
+    payload
+}
+
 /// The record that ends a write to a log: see [`RecordKind::WriteEnd`].
 pub(crate) fn write_end_record(salt: u64, synced: u64) -> [u8; RECORD_HEADER_BYTES] {
     let slot = const { SlotId::new(0).unwrap() };

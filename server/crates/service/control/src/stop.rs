@@ -75,7 +75,8 @@ async fn answer_relayed(view: &NodeView, shards: &[ShardSender]) {
     let next_iteration = || join_all(shards.iter().map(|shard| shard.ask(|_| ())));
     view.ignores_relayed.store(true, Ordering::Relaxed);
     next_iteration().await;
-    while view.shards.iter().any(|shard| shard.open_batches.get() > 0) {
+    let begun: u64 = view.shards.iter().map(|shard| shard.begun_batches.get()).sum();
+    while view.shards.iter().map(|shard| shard.ended_batches.get()).sum::<u64>() < begun {
         sleep(POLL).await;
     }
     // A response is written at the end of the iteration that has made it.

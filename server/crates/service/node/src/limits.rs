@@ -41,9 +41,6 @@ pub(crate) const MEMBER_OVERHEAD_BYTES: u64 = 8 * 1024 * 1024;
 /// Bytes that may wait for a shard that takes none, before its link is given up.
 pub const PEER_OUT_BYTES_MAX: usize = 256 * 1024 * 1024;
 
-/// Bytes read at once from a link between shards.
-pub const PEER_READ_BYTES: usize = 64 * 1024;
-
 /// Least room for reading from a client.
 pub const READ_BYTES_MIN: usize = 16 * 1024;
 

@@ -85,7 +85,8 @@ impl Scans {
     pub fn forget_sealed(&self, map: &SlotMap, me: NodeId) {
         self.state.lock().sealed.retain_mut(|sealed| {
             let open = map.runs().iter().filter(|run| run.epoch < sealed.epoch && run.replicas.contains(&me));
-            sealed.slots = open.flat_map(|run| run.slots()).filter(|slot| sealed.slots.contains(*slot)).collect();
+            sealed.slots =
+                open.flat_map(|run| run.slots()).filter(|slot| sealed.slots.contains(*slot)).collect();
             !sealed.slots.is_empty()
         });
     }

@@ -8,7 +8,6 @@ use carousel_cluster::SlotMask;
 use carousel_cluster::config::ClusterState;
 use carousel_cluster::controller::SealReply;
 use carousel_peer::dial::Dialer;
-use carousel_peer::hello::ShardLinkHello;
 use carousel_protocol::{Epoch, Incarnation, NodeId, SlotId};
 use carousel_shard::mode_change::{Progress, Round};
 use carousel_shard::{Reservation, Shard};
@@ -67,13 +66,6 @@ pub enum ToShard {
         laddr: ClientAddr,
         /// Its share of `maxclients`.
         place: ClientPlace,
-    },
-    /// Another node's proxy has dialled this shard.
-    ProxyLink {
-        /// Its hello.
-        hello: ShardLinkHello,
-        /// Its socket.
-        stream: carousel_tls::Socket,
     },
     /// Work on all nodes for a change of mode. A shard's thread does it, because it has links to all primaries.
     ChangeMode(ModeWork, ModeReply),

@@ -188,7 +188,7 @@ impl World {
         self.bank.tally.add("batches on fenced links", is_fenced.is_set());
         let (to, mut receiver) =
             (*to, Receiver::new(receivers.remove(&client).filter(|_| !is_forgotten), &batch, is_fenced));
-        let requests = Requests::decode(batch.requests.0);
+        let requests = Requests::decode(batch.requests);
         let mut results = Results::default();
         let now = self.clock(to.node);
         for (request, queued) in

@@ -229,7 +229,8 @@ impl World {
     fn read_on_own_node(&mut self, index: usize, slot: SlotId) -> bool {
         let client = &mut self.bank.relay.clients[index];
         let node = client.node;
-        let may_read = self.lease_rules.is_on && client.sender.may_overtake(slot);
+        let may_read =
+            self.lease_rules.is_on && client.sender.may_overtake(slot, carousel_protocol::Database::MAIN);
         let Some(seat) = self.seat_of(node, slot).filter(|_| may_read) else { return false };
         let read = request(&format!("GET {}", log_of(index, slot)));
         let now = self.clock(node);

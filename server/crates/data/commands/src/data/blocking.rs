@@ -237,6 +237,30 @@ impl Awaited {
         awaited_keys(spec, argv).map(of_key).collect()
     }
 
+    /// The most entries that a group's reader takes from one stream.
+    pub fn entries_taken(spec: &'static CommandSpec, argv: Argv<'_>) -> usize {
+        ReadRequest::parse(spec, argv).map_or(usize::MAX, |request| request.count)
+    }
+
+    /// Whether the key, at that place, has more than so many entries that the group has not read.
+    pub fn has_more_unread(
+        &self,
+        tables: &Tables,
+        at: KeyAt,
+        key: &[u8],
+        now_ms: u64,
+        entries: usize,
+    ) -> bool {
+        let Self::Group(name, _) = self else { return false };
+        let Some(stream) = tables.peek(at, key, now_ms).and_then(|entry| entry.view::<&Stream>()) else {
+            return false;
+        };
+        stream.groups().get(name).is_some_and(|group| {
+            let last_id = group.cursor.last_id;
+            stream.entries().iter_from(last_id).filter(|entry| entry.id > last_id).nth(entries).is_some()
+        })
+    }
+
     /// Whether the key, at that place, ends the wait.
     pub fn is_there(&self, tables: &Tables, at: KeyAt, key: &[u8], now_ms: u64) -> bool {
         let has_after = |stream: &Stream, id| stream.entries().last().is_some_and(|last| last.id > id);

@@ -77,7 +77,8 @@ impl Effect<'_> {
     pub fn encode(&self, out: &mut Vec<u8>) {
         match *self {
             Self::Set { key, value, expire_at_ms } => {
-                out.reserve(key.len() + value.len() + 32);
+                // Growing for a receipt, or for the header of a record, would copy a long value.
+                out.reserve(key.len() + value.len() + value.len() / 64 + 32);
                 match expire_at_ms {
                     None => out.push(SET),
                     Some(ms) => put_kind_and_ms(out, SET_EXPIRING, ms),

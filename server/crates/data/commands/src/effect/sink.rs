@@ -139,6 +139,15 @@ struct Group {
 }
 
 impl Kept {
+    /// Takes the only group, if it has at least so many bytes.
+    #[inline]
+    pub fn take_long_group(&mut self, bytes_min: usize) -> Option<(SlotId, Vec<u8>)> {
+        if self.bytes.len() < bytes_min || self.groups.len() != 1 {
+            return None;
+        }
+        Some((self.groups.pop()?.slot, std::mem::take(&mut self.bytes)))
+    }
+
     /// The groups: a slot and its effects, encoded; read them with [`EffectIter`](super::EffectIter).
     #[inline]
     pub fn groups(&self) -> impl Iterator<Item = (SlotId, &[u8])> + Clone {

@@ -149,6 +149,11 @@ impl Engine {
         })
     }
 
+    /// Sets the state of `math.random`.
+    pub fn seed(&mut self, seed: u64) {
+        self.state.enter(None, |lua| lua.session().random.set(seed));
+    }
+
     /// The size of the Lua heap.
     pub fn memory_bytes(&self) -> usize {
         self.state.heap_bytes()

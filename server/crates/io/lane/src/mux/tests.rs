@@ -4,7 +4,8 @@ use super::*;
 
 fn pair(links: u16) -> ([Mux; 2], Vec<LinkNumber>) {
     let mut ends = [Side::Dialler, Side::Listener].map(Mux::new);
-    let links = (0..links).map(|shard| ends[0].open(ShardId(shard), ShardId(shard))).collect();
+    let links =
+        (0..links).map(|shard| ends[0].open(ShardId(shard), ShardId(shard), Purpose::Replication)).collect();
     settle(&mut ends);
     (ends, links)
 }
@@ -62,7 +63,7 @@ fn what_arrived_before_the_end_of_a_connection_is_delivered() {
 
 #[test]
 fn frames_against_the_protocol_are_errors() {
-    let open = Frame::Open { from: ShardId(0), to: ShardId(0) };
+    let open = Frame::Open { from: ShardId(0), to: ShardId(0), purpose: Purpose::Replication };
     let too_long = Frame::Data(WINDOW_BYTES as u32 + 1);
     for (side, link, frame, violation) in [
         (0, 2, open, Violation::Open),
@@ -136,4 +137,72 @@ fn a_link_delivers_everything_in_order_or_a_prefix_and_its_end() {
             assert!(is_closed[at] || taken[side][at] == sent[1 - side][at], "seed {seed}");
         }
     }
+}
+
+/// Counts the tasks that a transmission wakes.
+fn carry_and_count(ends: &mut [Mux; 2], from: usize) -> usize {
+    let bytes = transmit(&mut ends[from]);
+    let mut woken = 0;
+    let mut notify = |notice| match notice {
+        Notice::Wake(_) => woken += 1,
+        Notice::Input(_) => panic!("calls are not for the shard's state machine"),
+        Notice::Opened { purpose, .. } => assert_eq!(purpose, Purpose::Calls),
+    };
+    ends[1 - from].receive(&bytes, &mut notify).unwrap();
+    woken
+}
+
+#[test]
+fn calls_and_the_end_of_their_link_wake_the_task_that_waits() {
+    let mut ends = [Side::Dialler, Side::Listener].map(Mux::new);
+    let link = ends[0].open(ShardId(1), ShardId(2), Purpose::Calls);
+    assert_eq!([0, 1].map(|from| carry_and_count(&mut ends, from)), [0, 0]);
+    ends[1].await_input(link, Waker::noop());
+    for woken in [1, 0] {
+        ends[0].send(link, &mut b"call".into());
+        assert_eq!(carry_and_count(&mut ends, 0), woken);
+    }
+    assert_eq!(take(&mut ends[1], link).bytes, b"callcall");
+    ends[1].await_input(link, Waker::noop());
+    ends[0].close(link);
+    assert_eq!(carry_and_count(&mut ends, 0), 1);
+}
+
+#[test]
+fn a_plain_connection_has_only_the_bytes_of_its_link() {
+    let mut end = Mux::plain(Side::Listener);
+    let link = LinkNumber::default();
+    let long = vec![7; 2 * WINDOW_BYTES];
+    end.receive(&long, &mut drop).unwrap();
+    assert!(take(&mut end, link).bytes == long);
+    end.send(link, &mut long.clone());
+    let sent: Vec<_> = std::iter::from_fn(|| end.has_output().then(|| transmit(&mut end))).collect();
+    assert!(sent.concat() == long);
+}
+
+#[test]
+fn shared_bytes_keep_their_place_and_are_released_when_they_have_left() {
+    let (mut ends, links) = pair(1);
+    let link = links[0];
+    let shared = Bytes::from(vec![3; 3 * TRANSMIT_BYTES]);
+    let mut pieces = [vec![1; 2 * TRANSMIT_BYTES], vec![2; 10], shared.to_vec(), vec![4; 10]];
+    let all = pieces.concat();
+    ends[0].send(link, &mut pieces[0]);
+    carry(&mut ends, 0);
+    ends[0].send(link, &mut pieces[1]);
+    ends[0].send_shared(link, vec![shared.clone()]);
+    assert_eq!(ends[0].send(link, &mut pieces[3]).longest_queued, shared.len());
+    assert!(!shared.is_unique());
+    settle(&mut ends);
+    assert!(take(&mut ends[1], link).bytes == all);
+    assert!(shared.is_unique());
+}
+
+#[test]
+fn short_additions_before_shared_bytes_do_not_count_as_a_long_one() {
+    let (mut ends, links) = pair(1);
+    (0..100).for_each(|_| _ = ends[0].send(links[0], &mut vec![0; 100]));
+    ends[0].send_shared(links[0], vec![vec![0; 500].into()]);
+    let backlog = ends[0].backlog(links[0]);
+    assert_eq!((backlog.longest_sending, backlog.longest_queued), (100, 500));
 }

@@ -27,6 +27,11 @@ impl ClusterState {
         self.peer_version() >= 12
     }
 
+    /// Whether calls travel on the connections between lanes. In the last release, each pair of shards has its own.
+    pub fn sends_calls_on_lanes(&self) -> bool {
+        self.peer_version() >= 12
+    }
+
     pub(super) fn raise_peer_version(&mut self, version: u16) {
         migrate::store_implied_password(self, version);
         self.raised_peer_version = Some(self.peer_version().max(version));

@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::rc::Rc;
 
+use bytes::Bytes;
 use carousel_protocol::resp::{ReplyWriter, Version};
 use carousel_protocol::{Epoch, SlotId};
 use carousel_shard::Request;
@@ -18,10 +19,10 @@ use carousel_shard::receipts::{Inquiry, Ticket};
 
 pub use self::direct::DirectRequest;
 pub use self::responses::CopiedResults;
-use crate::order::{Earlier, Progress, Reach, Traits};
+use crate::order::{Earlier, Progress, Reach, Traits, home_beside_spread_keys};
 use crate::routes::{Routes, Target};
 use crate::settle::Doubt;
-use crate::wire::{Batch, Options, encode};
+use crate::wire::{Batch, Options, encode, is_long};
 
 /// The first pause before requests are sent again. It doubles.
 const PAUSE_NS_FIRST: u64 = 1_000_000;
@@ -116,6 +117,8 @@ struct Entry {
     state: State,
     /// Its place among all bytes that the sender has encoded.
     bytes: Range<usize>,
+    /// The encoded request, if it is long. That place is then empty.
+    long: Option<Box<Bytes>>,
     /// When it was first free to start.
     since_ns: Option<u64>,
     /// A part of a response.
@@ -260,12 +263,16 @@ impl Sender {
     pub fn add(
         &mut self,
         reach: Reach,
-        traits: Traits,
+        mut traits: Traits,
         request: Request<'_>,
         options: Option<&Options>,
     ) -> RequestId {
+        // The commands of an `EXEC` have their own databases.
+        let queued = options.iter().flat_map(|options| &options.queued).map(|command| command.database);
+        traits.home = std::iter::once(request.database).chain(queued).find_map(home_beside_spread_keys);
         let start = self.dropped_bytes + self.encoded.len();
-        encode(&mut self.encoded, request, traits.write_quorum, options);
+        let mut own = is_long(request.argv).then(Vec::new);
+        encode(own.as_mut().unwrap_or(&mut self.encoded), request, traits.write_quorum, options);
         let bytes = start..self.dropped_bytes + self.encoded.len();
         if matches!(reach, Reach::Slots(_)) {
             self.several_end = self.first + self.entries.len() + 1;
@@ -275,6 +282,7 @@ impl Sender {
             traits,
             state: State::Waiting,
             bytes,
+            long: own.map(|encoded| Box::new(encoded.into())),
             since_ns: None,
             reply: None,
             is_unpublished: false,
@@ -385,7 +393,10 @@ impl Sender {
     }
 
     #[inline]
-    fn encoded_of(&self, entry: &Entry) -> &[u8] {
+    fn encoded_of<'a>(&'a self, entry: &'a Entry) -> &'a [u8] {
+        if let Some(long) = &entry.long {
+            return long;
+        }
         &self.encoded[entry.bytes.start - self.dropped_bytes..entry.bytes.end - self.dropped_bytes]
     }
 

@@ -1,19 +1,21 @@
 //! Decides whether a read may be answered on the client's node while earlier requests are open.
 //!
-//! It may overtake them as a relayed read would: those on other slots, unless one may turn out to need any slot.
+//! It may overtake them as a relayed read would: those on other slots, unless one may turn out to need any slot, or is in the other
+//! part of a partly sharded database.
 
 use carousel_cluster::SlotMask;
 use carousel_cluster::planted::{Bug, is_planted};
-use carousel_protocol::SlotId;
+use carousel_protocol::{Database, SlotId};
 
 use super::{Sender, State};
-use crate::order::Reach;
+use crate::order::{Parts, Reach, home_beside_spread_keys};
 
 /// The slots of some requests, which include all open ones. An outdated summary allows less, never more.
 #[derive(Default)]
 pub(super) struct OpenSlots {
     slots: SlotMask,
     has_all: bool,
+    parts: Parts,
     /// The ids of the requests that it covers.
     covered: std::ops::Range<usize>,
 }
@@ -21,11 +23,11 @@ pub(super) struct OpenSlots {
 impl Sender {
     /// Whether a read of this slot may be executed now, and get its place after the replies of the open requests.
     #[inline]
-    pub fn may_overtake(&mut self, slot: SlotId) -> bool {
-        self.entries.is_empty() || !self.has_open_on(slot)
+    pub fn may_overtake(&mut self, slot: SlotId, database: Database) -> bool {
+        self.entries.is_empty() || !self.has_open_on(slot, database)
     }
 
-    fn has_open_on(&mut self, slot: SlotId) -> bool {
+    fn has_open_on(&mut self, slot: SlotId, database: Database) -> bool {
         let end = self.first + self.entries.len();
         let open = self.open_slots.get_or_insert_default();
         // It starts again once half of its requests have ended, so each request is looked at about twice.
@@ -38,6 +40,7 @@ impl Sender {
                 continue;
             }
             open.has_all |= entry.traits.may_widen;
+            open.parts.add(Parts::of(&entry.reach, entry.traits.home));
             match &entry.reach {
                 Reach::Slot(slot) => open.slots.insert(*slot),
                 Reach::Slots(slots) => slots.iter().for_each(|slot| open.slots.insert(*slot)),
@@ -46,6 +49,7 @@ impl Sender {
             }
         }
         open.covered.end = end;
-        open.has_all || open.slots.contains(slot)
+        let parts = Parts::of(&Reach::Slot(slot), home_beside_spread_keys(database));
+        open.has_all || open.slots.contains(slot) || parts.follows(open.parts)
     }
 }

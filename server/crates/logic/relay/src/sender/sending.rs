@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use carousel_shard::distributed::Blob;
+use bytes::Bytes;
 
 use super::responses::Response;
 use super::{
@@ -214,7 +214,9 @@ impl Sender {
                     Ok(target) => target,
                     Err(why) => return self.retry_or_fail(id, time, || not_served(slot, why)),
                 };
-                let at = batches.iter().position(|(own, _)| *own == target).unwrap_or_else(|| {
+                let is_short = |id: RequestId| self.entries[id.0 - self.first].long.is_none();
+                let last = batches.iter().rposition(|(own, _)| *own == target);
+                let at = last.filter(|at| is_short(id) && is_short(batches[*at].1[0])).unwrap_or_else(|| {
                     batches.push((target, RequestIds::new()));
                     batches.len() - 1
                 });
@@ -242,10 +244,14 @@ impl Sender {
     fn send(&mut self, time: Time, routes: &Routes, target: Target, requests: RequestIds) -> Action {
         let entries = requests.iter().map(|id| &self.entries[id.0 - self.first]);
         let mut bytes = Vec::with_capacity(entries.clone().map(|entry| entry.bytes.len()).sum());
+        let mut long = None;
         let mut tickets = 0;
         let mut needs_sources = false;
         for entry in entries {
-            bytes.extend_from_slice(self.encoded_of(entry));
+            match &entry.long {
+                Some(own) => long = Some(Bytes::clone(own)),
+                None => bytes.extend_from_slice(self.encoded_of(entry)),
+            }
             tickets += 1 + u64::from(entry.traits.queued);
             needs_sources |= entry.traits.needs_sources;
         }
@@ -260,7 +266,7 @@ impl Sender {
         Action::Send {
             call,
             target,
-            batch: Batch { first, has_receipts, open_from, requests: Blob(bytes) },
+            batch: Batch { first, has_receipts, open_from, requests: long.unwrap_or_else(|| bytes.into()) },
             needs_sources,
         }
     }

@@ -1,6 +1,7 @@
 //! The order in which requests start. The simulator has the faults.
 
 use carousel_protocol::Database;
+use carousel_protocol::prefixes::{Rule, Rules};
 use carousel_shard::command::{Caller, OwnedCommand};
 
 use super::*;
@@ -8,6 +9,7 @@ use crate::wire::{Requests, Status, put_result};
 
 struct Client {
     sender: Sender,
+    database: Database,
     routes: Rc<Routes>,
     time: Time,
     is_gone: bool,
@@ -17,9 +19,14 @@ struct Client {
 
 impl Client {
     fn new(lines: &[&str]) -> Self {
+        Self::in_database(Database::MAIN, lines)
+    }
+
+    fn in_database(database: Database, lines: &[&str]) -> Self {
         let time = Time { mono_ns: 0, counted_ns: 0, timeout_ns: 5 * PAUSE_NS_MAX };
         let mut client = Self {
             sender: Sender::new(1),
+            database,
             routes: Rc::new(Routes::alone(1)),
             time,
             is_gone: false,
@@ -32,7 +39,7 @@ impl Client {
 
     fn add(&mut self, line: &str) {
         let command =
-            OwnedCommand::command(Database::MAIN, &Vec::from_iter(line.split(' ').map(str::as_bytes)));
+            OwnedCommand::command(self.database, &Vec::from_iter(line.split(' ').map(str::as_bytes)));
         let (reach, slot) = match command.slots()[..] {
             [] => (Reach::Message, SlotId::new(0).unwrap()),
             [slot] => (Reach::Slot(slot), slot),
@@ -42,7 +49,7 @@ impl Client {
         self.sender.add(
             reach,
             traits,
-            Caller::internal(Database::MAIN, Version::Resp2).request(command.spec, slot, command.argv()),
+            Caller::internal(self.database, Version::Resp2).request(command.spec, slot, command.argv()),
             None,
         );
     }
@@ -50,7 +57,7 @@ impl Client {
     /// Executes a request on one slot directly. A write makes a record.
     fn execute(&mut self, line: &str) {
         let command =
-            OwnedCommand::command(Database::MAIN, &Vec::from_iter(line.split(' ').map(str::as_bytes)));
+            OwnedCommand::command(self.database, &Vec::from_iter(line.split(' ').map(str::as_bytes)));
         let slot = command.slots()[0];
         let traits = Traits::of(command.spec);
         assert!(self.sender.allows_direct(slot, &self.routes));
@@ -78,7 +85,7 @@ impl Client {
         for action in actions {
             let requests = match action {
                 Action::Send { call, batch, .. } => {
-                    let requests = Requests::decode(batch.requests.0);
+                    let requests = Requests::decode(batch.requests);
                     self.calls.push((call, requests.count()));
                     requests
                 }
@@ -108,7 +115,10 @@ impl Client {
 }
 
 fn stages(lines: &[&str]) -> Vec<String> {
-    let mut client = Client::new(lines);
+    stages_of(Client::new(lines))
+}
+
+fn stages_of(mut client: Client) -> Vec<String> {
     let stages = std::iter::successors(Some(client.started()), |_| Some(client.respond(Status::Answered)));
     stages.take_while(|lines| !lines.is_empty()).map(|lines| lines.join("; ")).collect()
 }
@@ -121,6 +131,30 @@ fn a_push_waits_for_earlier_writes_to_other_slots_only() {
     );
     assert_eq!(stages(&["SET {q}a 1", "GET b", "RPUSH q a"]).len(), 1);
     assert_eq!(stages(&["RPUSH a 1", "EXPIRE a 9", "RPUSH b 1", "SET c 1"]).len(), 1);
+}
+
+#[test]
+fn the_home_and_the_spread_keys_of_a_database_take_turns() {
+    let rules = Rules::of(&Rule::Only(["page".into()].into_iter().collect()));
+    let home = SlotId::new(7).unwrap();
+    let database = Database::MAIN.with_rules(home, 0, rules);
+    let lines = ["GET a", "SET b 1", "GET page1", "SET page2 1", "GET a", "MGET a page3", "GET page4"];
+    assert_eq!(
+        stages_of(Client::in_database(database, &lines)),
+        ["GET a; SET b 1", "GET page1; SET page2 1", "GET a", "MGET a page3", "GET page4"]
+    );
+    let mut client = Client::in_database(database, &["SET page1 1"]);
+    assert!(client.sender.may_overtake(SlotId::new(8).unwrap(), database));
+    assert!(!client.sender.may_overtake(home, database));
+}
+
+#[test]
+fn a_long_request_has_a_batch_to_itself_and_keeps_its_place() {
+    let long = format!("SET a {}", "x".repeat(carousel_shard::limits::SHARED_BYTES_MIN));
+    let lines = ["GET a", "GET b", &long, "GET c", "GET d"];
+    let mut client = Client::new(&lines);
+    assert!(client.started() == lines);
+    assert_eq!(Vec::from_iter(client.calls.iter().map(|(_, count)| *count)), [2, 1, 2]);
 }
 
 #[test]

@@ -3,6 +3,8 @@
 //! A shard cannot know whether such a client still waits, and a pop cannot be undone. So it makes an *offer*: it tells the waiter that
 //! a key is ready, and keeps its place in the queue. The client's node then sends the command, or withdraws the waiter. In an unsharded
 //! database other commands on the key wait meanwhile, so clients are served in the order of their arrival, and before those commands.
+//!
+//! Only the first [`AHEAD_MAX`] waiters of a queue get offers, and each answer admits the next one. So a burst costs the same for each waiter.
 
 use std::collections::BTreeSet;
 
@@ -25,6 +27,8 @@ use crate::turn::Turn;
 
 /// How many ticks an offer stands. A node that answers later may find the element gone.
 pub(crate) const OFFER_TICKS: u8 = 6;
+/// The most waiters of one key that have an offer, or wait behind one for their element.
+pub(crate) const AHEAD_MAX: usize = 64;
 
 /// Whether a blocking command takes elements from an end of a list or sorted set.
 pub(crate) fn is_pop(spec: &CommandSpec) -> bool {
@@ -97,10 +101,29 @@ impl Blocked {
         self.offers.contains_key(&connection)
     }
 
+    /// Whether a command must go on waiting for one of its [`Self::offers_before`].
+    pub fn holds_up(&self, connection: u64) -> bool {
+        let Some(entry) = self.waiters.get(&connection) else { return false };
+        self.has_offer(connection)
+            || entry.ends_burst && entry.places.iter().any(|place| self.queues[place].offers > 0)
+    }
+
+    /// The first [`AHEAD_MAX`] waiters of a key that has so many elements are taken care of, and more are due.
+    pub(crate) fn note_burst(&mut self, place: &KeyPlace, elements: usize) {
+        let queue = self.queues.get_mut(place).expect("it has waiters");
+        let last = elements.min(queue.waiters().len()).checked_sub(1);
+        queue.end_of_burst = last.map(|at| queue.waiters()[at].0);
+        if let Some(entry) = queue.end_of_burst.and_then(|last| self.waiters.get_mut(&last)) {
+            entry.ends_burst = true;
+        }
+    }
+
     pub(super) fn end_offer(&mut self, turn: &mut Turn, connection: u64) {
         if self.offers.remove(&connection).is_some() {
             for place in &self.waiters[&connection].places {
-                self.queues.get_mut(place).expect("it is in that queue").offers -= 1;
+                let queue = self.queues.get_mut(place).expect("it is in that queue");
+                queue.offers -= 1;
+                queue.end_of_burst = None;
                 self.postponed.push(place.clone());
             }
             self.postponed.extend(std::mem::take(&mut self.held_back));
@@ -172,7 +195,10 @@ impl Blocked {
                 && pop.database == database
                 && pop.spec.key_indices(pop.argv()).any(|index| is_used(pop.argv().get(index)))
         };
-        self.offers.keys().copied().filter(|other| is_affected(&self.waiters[other].waiter.request)).collect()
+        let offers = self.offers.keys().filter(|other| is_affected(&self.waiters[other].waiter.request));
+        let ends_of_bursts =
+            |other| self.waiters[other].places.iter().filter_map(|place| self.queues[place].end_of_burst);
+        offers.flat_map(|other| ends_of_bursts(other).chain([*other])).collect()
     }
 
     /// Whether a blocking pop of an unsharded database would overtake a waiter that an offer holds up. It must then block, although its
@@ -196,13 +222,13 @@ impl Blocked {
         let first = places_of(spec, argv, database)
             .find_map(|place| Some((contents(tables, now.unix_ms, &place)?, place)));
         let Some(((found, elements), place)) = first else { return false };
-        let ahead = || self.ahead_in(&place, kind, waiter);
         if is_planted(Bug::PopPastWaiters) {
             return found == kind && elements <= self.offers_in(&place, kind, waiter).count();
         }
         found == kind
             && (self.held_back.contains(&place) || self.offers_in(&place, kind, waiter).next().is_some())
-            && (ahead().any(|other| !self.waiters[&other].met_backlog) || !has_spare(elements, ahead()))
+            && (!self.has_spare(elements, &place, kind, waiter)
+                || self.ahead_in(&place, kind, waiter).any(|other| !self.waiters[&other].met_backlog))
     }
 
     /// Returns whether a client that blocks, or blocks again, does so although one of its keys has an element for it.
@@ -214,8 +240,7 @@ impl Blocked {
         let mut has_backlog = false;
         for place in places {
             let elements = element_count(tables, 0, place);
-            if elements > 0
-                && has_spare(elements, self.ahead_in(place, awaited_type(request.spec), Some(*connection)))
+            if elements > 0 && self.has_spare(elements, place, awaited_type(request.spec), Some(*connection))
             {
                 has_backlog = true;
                 if self.has_offers() {
@@ -245,6 +270,14 @@ impl Blocked {
             .map(|(other, _)| *other)
     }
 
+    /// Whether there are more elements than such waiters.
+    fn has_spare(&self, elements: usize, place: &KeyPlace, kind: Type, waiter: Option<u64>) -> bool {
+        let mut ahead = self.ahead_in(place, kind, waiter).peekable();
+        let is_queued = waiter.is_some_and(|waiter| self.waiters.contains_key(&waiter));
+        let known = ahead.peek().and_then(|_| self.queues[place].count_before(waiter, is_queued));
+        known.unwrap_or_else(|| ahead.take(elements).count()) < elements
+    }
+
     /// Those of them that have an offer.
     fn offers_in<'a>(
         &'a self,
@@ -255,11 +288,6 @@ impl Blocked {
         let offers = self.queues.get(place).map_or(0, |queue| queue.offers);
         self.ahead_in(place, kind, waiter).filter(|other| self.has_offer(*other)).take(offers)
     }
-}
-
-/// Whether there are more elements than waiters.
-fn has_spare(elements: usize, waiters: impl Iterator<Item = u64>) -> bool {
-    waiters.take(elements).count() < elements
 }
 
 /// A key's type, and its length if it is a list or sorted set.
@@ -390,6 +418,49 @@ mod tests {
         shard.blocking().unblock(1);
         assert_eq!(woken(&mut shard), [3], "the element of a waiter that has left goes to the next");
         assert!(may_pop(&shard, Some(2)));
+    }
+
+    #[test]
+    fn a_burst_has_few_open_offers_and_later_commands_wait_for_its_end() {
+        let mut shard = lone_shard();
+        let last = 3 * AHEAD_MAX as u64;
+        for connection in 1..=last {
+            shard.blocking().await_ready(unsharded_waiter(connection, "BLPOP q 0"), None);
+        }
+        // The last job goes to a client of this node, which gets no offer.
+        for connection in last + 1..=last + 2 {
+            shard.blocking().block(waiter(connection));
+        }
+        run(&mut shard, &format!("RPUSH q{}", " job".repeat(last as usize + 1)));
+        let mut offered = woken(&mut shard);
+        assert_eq!(offered.len(), AHEAD_MAX);
+        let awaited = shard.blocked.offers_before(unsharded("LLEN q").borrowed(), None);
+        for connection in 1..=last {
+            assert!(awaited.iter().any(|waiter| shard.blocked.holds_up(*waiter)), "before {connection}");
+            assert!(!overtakes(&shard, "BLPOP q 0", Some(connection)));
+            run(&mut shard, "LPOP q");
+            shard.blocking().unblock(connection);
+            offered.extend(woken(&mut shard));
+            assert!(shard.blocked.offers.len() <= AHEAD_MAX);
+        }
+        assert_eq!(offered, Vec::from_iter(1..=last + 1));
+        assert!(!awaited.iter().any(|waiter| shard.blocked.holds_up(*waiter)));
+    }
+
+    #[test]
+    fn as_many_readers_of_a_group_get_offers_as_its_new_entries_need() {
+        for (count, entries, offers) in
+            [("COUNT 1", 3, 3), ("COUNT 2", 3, 2), ("COUNT 2", 4, 2), ("NOACK", 3, 1)]
+        {
+            let mut shard = lone_shard();
+            run(&mut shard, "XGROUP CREATE q g $ MKSTREAM");
+            (0..entries).for_each(|_| drop(run(&mut shard, "XADD q * f v")));
+            for connection in 1..=5 {
+                let read = format!("XREADGROUP GROUP g c{connection} {count} BLOCK 0 STREAMS q >");
+                shard.blocking().await_ready(unsharded_waiter(connection, &read), None);
+            }
+            assert_eq!(woken(&mut shard), Vec::from_iter(1..=offers), "{count}, {entries} entries");
+        }
     }
 
     #[test]

@@ -12,6 +12,8 @@ pub(super) struct Queue {
     differences: usize,
     /// How many have an offer, for whichever of their keys.
     pub(super) offers: usize,
+    /// While the key has elements for more waiters than can have offers: the last of those.
+    pub(super) end_of_burst: Option<u64>,
 }
 
 impl Queue {
@@ -30,6 +32,12 @@ impl Queue {
         self.differences -= self.difference_at(at) + self.difference_at(at + 1);
         self.waiters.remove(at);
         self.differences += self.difference_at(at);
+    }
+
+    /// How many wait before this client, if all wait for the same, and it is the last or does not wait.
+    pub(super) fn count_before(&self, client: Option<u64>, is_queued: bool) -> Option<usize> {
+        let is_last = self.waiters.back().is_some_and(|(last, _)| Some(*last) == client);
+        (self.differences == 0 && (is_last || !is_queued)).then(|| self.waiters.len() - usize::from(is_last))
     }
 
     /// The first position after `at` whose client waits for something else.

@@ -22,6 +22,8 @@ const OPTIMISTIC_ATTEMPTS: u32 = 3;
 const DISCOVERIES_MAX: u32 = 32;
 /// After so many runs, a script's [search](super::workspace) gets the real values.
 const GUESSES_MAX: u32 = 3;
+/// After so many runs, the time stands still for a script.
+const RUNS_WITH_TIME_MAX: u32 = 2;
 /// With more new keys than this, the attempt starts again, so that the decider knows how long it may take.
 const ADDED_KEYS_MAX: usize = 1000;
 /// How long the steps that only clean up are tried. Recoveries do the rest.
@@ -91,6 +93,8 @@ pub struct Coordinator {
     /// The time for an attempt's votes.
     patience_ns: u64,
     discoveries: u32,
+    /// See [`Computation::time`].
+    script_time: Option<Now>,
     /// This attempt reads without holding keys.
     is_optimistic: bool,
     /// It reads a standby, which lets nobody hold keys. Its slots do not change together, so validation would promise nothing.
@@ -140,6 +144,7 @@ impl Coordinator {
             deadline_ns: now.mono_ns + timeout_ns - timeout_ns / 20 + extra_ns,
             patience_ns: PATIENCE_NS + extra_ns,
             discoveries: 0,
+            script_time: None,
             is_optimistic: false,
             reads_standby: false,
             is_abandoned: false,
@@ -169,6 +174,9 @@ impl Coordinator {
             }
             Err(Stop::Needs(keys)) if self.discoveries < DISCOVERIES_MAX => {
                 self.discoveries += 1;
+                if self.discoveries >= RUNS_WITH_TIME_MAX {
+                    self.script_time.get_or_insert(now);
+                }
                 self.add_keys(now, keys);
             }
             Err(Stop::Needs(_)) => {
@@ -411,6 +419,8 @@ impl Coordinator {
         self.output = Some(Next::Compute(Computation {
             commands,
             version: self.transaction.version,
+            seed: self.id.seed(),
+            time: self.script_time,
             keys,
             fetches: self.discoveries >= GUESSES_MAX,
             copies,

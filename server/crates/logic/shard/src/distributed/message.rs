@@ -2,6 +2,7 @@
 //! the data format: add enum variants only at the end.
 
 use std::fmt;
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 
 use carousel_commands::{ItemPosition, KeyEvent, OnceRequest};
 use carousel_protocol::command_table::lookup;
@@ -24,6 +25,13 @@ pub struct TxnId {
     pub(crate) shard: u16,
     pub(crate) number: u64,
     pub(crate) attempt: u32,
+}
+
+impl TxnId {
+    /// A random number that all attempts share.
+    pub(super) fn seed(self) -> u64 {
+        BuildHasherDefault::<DefaultHasher>::new().hash_one((self.process, self.shard, self.number))
+    }
 }
 
 /// Identifies one creation of an intent, or one state of a slot.

@@ -3,6 +3,8 @@
 //! A script may use a key that was not copied. The run then becomes a *search*: its result will be discarded, and it only goes
 //! on to find more such keys. The first searches take them for missing, which costs nothing. If that does not find them all,
 //! later searches [fetch](Workspace::keys_to_fetch) their values one command at a time.
+//!
+//! A script may build a key from a random member, a random number or the time. So its runs draw the same, or each would find another key.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -40,6 +42,10 @@ pub struct Computation {
     pub commands: Vec<OwnedCommand>,
     /// The protocol version of their replies.
     pub version: Version,
+    /// The first state of all random choices. It is the same in each run.
+    pub seed: u64,
+    /// What `TIME` answers in a script, once its keys have depended on something that changes.
+    pub time: Option<Now>,
     pub(super) keys: BTreeSet<SlotKey>,
     /// A search needs the values of the keys that it finds.
     pub(super) fetches: bool,
@@ -100,7 +106,7 @@ pub(crate) fn new_workspace(
     copied.producer_window = tables.producer_window;
     copied.modes = std::mem::take(&mut computation.modes);
     copied.set_bytes_max(Some(tables.bytes_max()));
-    copied.set_dice(tables.roll());
+    copied.set_dice(computation.seed);
     copied.begin_command(now.unix_ms, true);
     changes.set_recording(true);
     changes.set_event_classes(effects.event_classes());

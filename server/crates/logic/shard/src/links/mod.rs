@@ -15,15 +15,31 @@ use carousel_wal::slot_read::Start;
 use self::grants::Ungranted;
 use self::stall::Stall;
 use self::window::Window;
-use crate::limits::ShardLimits;
-use crate::message::{Frames, ToReplica, encode_record};
 use crate::lazy_deadline::Awaited;
+use crate::limits::{SHARED_BYTES_MIN, ShardLimits};
+use crate::message::{Frames, ToReplica, encode_record, encode_record_header};
 use crate::slot::FollowerId;
+
+/// A record for the links.
+#[derive(Clone, Copy)]
+pub(crate) enum Record<'a> {
+    Copied(&'a [u8]),
+    /// A long one. It is never lazy.
+    Shared(&'a Bytes),
+}
+
+impl<'a> Record<'a> {
+    pub(crate) fn of(record: &'a Bytes) -> Self {
+        if record.len() < SHARED_BYTES_MIN { Self::Copied(record) } else { Self::Shared(record) }
+    }
+}
 
 /// A remote shard that holds, or is to hold, copies of slots led here.
 #[derive(Default)]
 pub(crate) struct Peer {
     pub(crate) up: bool,
+    /// The bytes that leave before `out`. They end with a long record.
+    pub(crate) shared: Vec<Bytes>,
     pub(crate) out: Vec<u8>,
     pub(crate) batching: LinkBatching,
     pub(crate) frames: Frames,
@@ -54,6 +70,7 @@ impl Peer {
     /// The link has gone, or is a new one.
     pub(crate) fn reset(&mut self) {
         self.up = false;
+        self.shared.clear();
         self.out.clear();
         self.batching = LinkBatching::default();
         self.frames = Frames::default();
@@ -82,10 +99,22 @@ impl Peer {
 
     /// Sends a record to a follower that is in step.
     #[inline]
-    pub(crate) fn send_record(&mut self, to: FollowerId, seq: Seq, record: &[u8]) {
-        encode_record(&mut self.out, record);
+    pub(crate) fn send_record(&mut self, to: FollowerId, seq: Seq, record: Record<'_>) {
+        let bytes = match record {
+            Record::Copied(record) => {
+                encode_record(&mut self.out, record);
+                record.len()
+            }
+            Record::Shared(record) => {
+                encode_record_header(&mut self.out, record.len());
+                self.shared.extend([std::mem::take(&mut self.out).into(), record.clone()]);
+                self.batching.lazy_bytes = 0;
+                self.batching.record_bytes = 0;
+                record.len()
+            }
+        };
         self.await_ack(to, Some(seq), 0);
-        self.stall.note_frame(self.sent, record.len());
+        self.stall.note_frame(self.sent, bytes);
     }
 
     /// Sends another frame that is acknowledged. Its ack says that the follower holds `seq`.

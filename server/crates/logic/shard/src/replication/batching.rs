@@ -8,11 +8,12 @@
 //! sends to all replicas at once, so that a faster one can take over. While the primary's own disk is the slowest, one more replica
 //! gets the records at once.
 
+use bytes::Bytes;
 use carousel_protocol::NodeId;
 
 use super::Primary;
-use crate::lazy_deadline::{LazyDeadline, Progress};
 use crate::ShardConfig;
+use crate::lazy_deadline::{LazyDeadline, Progress};
 use crate::links::Peer;
 use crate::slot::{Change, Lead, PeerIndex};
 use crate::turn::Turn;
@@ -91,8 +92,9 @@ impl Primary {
     /// Whether the links have no urgent frames but new records, whose commit needs this node's own log too.
     #[inline]
     pub(crate) fn has_only_records_to_send(&self) -> bool {
-        let has_no_other =
-            |peer: &Peer| peer.out.len() == peer.batching.lazy_bytes + peer.batching.record_bytes;
+        let has_no_other = |peer: &Peer| {
+            peer.shared.is_empty() && peer.out.len() == peer.batching.lazy_bytes + peer.batching.record_bytes
+        };
         !self.batching.is_own_log_late && self.peers.iter().all(has_no_other)
     }
 
@@ -110,8 +112,8 @@ impl Primary {
     #[inline]
     fn is_urgent(&self, peer: PeerIndex) -> bool {
         let link = &self.peers[peer];
-        if link.out.is_empty() {
-            return false;
+        if link.out.is_empty() || !link.shared.is_empty() {
+            return !link.shared.is_empty();
         }
         let may_wait = self.batching.is_busy && !self.rounds.are_acks_watched();
         let waiting_max = if may_wait { link.batching.lazy_bytes.min(LAZY_BYTES_MAX) } else { 0 };
@@ -169,7 +171,7 @@ impl Primary {
 
     /// Gives `send` each buffer that must be sent now. It must leave an empty one.
     #[inline]
-    pub(crate) fn send_urgent(&mut self, mut send: impl FnMut(PeerIndex, &mut Vec<u8>)) {
+    pub(crate) fn send_urgent(&mut self, mut send: impl FnMut(PeerIndex, Vec<Bytes>, &mut Vec<u8>)) {
         // The race after a tick ends once an iteration's records have gone to all replicas.
         self.batching.is_racing &= self.batching.records == 0;
         for peer in 0..self.peers.len() {
@@ -177,7 +179,7 @@ impl Primary {
                 let link = &mut self.peers[peer];
                 link.batching.lazy_bytes = 0;
                 link.batching.record_bytes = 0;
-                send(peer, &mut link.out);
+                send(peer, std::mem::take(&mut link.shared), &mut link.out);
             }
         }
     }

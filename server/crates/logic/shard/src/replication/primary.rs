@@ -9,7 +9,7 @@ use carousel_wal::record::{RecordHeader, RecordKind};
 use super::prefetching::GROUP_FRAMES;
 use super::{Primary, ToReplica};
 use crate::context::Context;
-use crate::links::Peer;
+use crate::links::{Peer, Record};
 use crate::slot::{Change, Follower, FollowerId, FollowerState, Lead, PeerIndex, Tail};
 use crate::turn::Turn;
 use crate::{ShardConfig, Slots};
@@ -197,7 +197,9 @@ impl Primary {
             missed.iter().map(|kept| kept.seq.0).eq(seq.0 + 1..=last_seq.0),
             "a tail has no gap, and ends with its slot's last record"
         );
-        missed.iter().for_each(|kept| self.peers[to.peer].send_record(to, kept.seq, &kept.record));
+        missed
+            .iter()
+            .for_each(|kept| self.peers[to.peer].send_record(to, kept.seq, Record::of(&kept.record)));
         true
     }
 
@@ -208,7 +210,7 @@ impl Primary {
         config: &ShardConfig,
         lead: &mut Lead,
         header: &RecordHeader,
-        record: &[u8],
+        record: Record<'_>,
     ) -> bool {
         let &RecordHeader { kind, slot, seq, .. } = header;
         let mut lazy = 0;
@@ -233,6 +235,9 @@ impl Primary {
             let before = link.out.len();
             link.send_record(FollowerId { slot, peer, attach }, seq, record);
             self.records_sent += 1;
+            if let Record::Shared(_) = record {
+                continue;
+            }
             let bytes = link.out.len() - before;
             if lazy >> position & 1 == 1 {
                 link.batching.lazy_bytes += bytes;

@@ -146,7 +146,7 @@ impl Primary {
     }
 
     /// Appends a record to a slot's tail.
-    pub(super) fn keep_tail(
+    pub(crate) fn keep_tail(
         &mut self,
         config: &ShardConfig,
         slots: &mut Slots,

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use carousel_commands::{KeyPlace, Now, is_move};
+use carousel_commands::{Awaited, KeyPlace, Now, is_move};
 use carousel_protocol::command_table::{CommandId, Flags};
 use carousel_protocol::resp::ReplyWriter;
 use carousel_protocol::{NodeId, SlotId};
 
-use crate::blocking::offers::{element_count, is_pop};
+use crate::blocking::offers::{AHEAD_MAX, element_count, is_pop};
 use crate::blocking::{Served, Waiter, Wanted, slots_of_move};
 use crate::command::OwnedCommand;
 use crate::lease::NO_LEASE;
@@ -19,6 +19,8 @@ use crate::{LogReservation, Refusal, Shard};
 
 /// A reply's buffer starts with room for a short element.
 const REPLY_BYTES: usize = 320;
+/// No further reader of a group gets an offer while the open ones may take so many entries.
+const OFFERED_ENTRIES_MAX: usize = 1024;
 
 /// What is to be done for those who wait for a key that has changed.
 enum Next {
@@ -250,6 +252,8 @@ impl Shard {
     fn claim_next(&mut self, now: Now, place: &KeyPlace, at: &mut usize) -> Next {
         // The waiters so far that have an offer, or wait behind one.
         let mut ahead = 0;
+        // The most entries of a stream that those take.
+        let mut offered_entries = 0_usize;
         loop {
             let Some((waiter, awaited)) = self.blocked.waiter_at(place, *at) else { return Next::Nothing };
             let connection = waiter.connection;
@@ -277,10 +281,26 @@ impl Shard {
             if pops && ahead > 0 && ahead >= element_count(&self.tables, now.unix_ms, place) {
                 return Next::Nothing;
             }
+            if ahead == AHEAD_MAX {
+                let elements = element_count(&self.tables, now.unix_ms, place);
+                self.blocked.note_burst(place, elements);
+                return Next::Nothing;
+            }
+            if is_remote && let Wanted::Elements(group @ Awaited::Group(..)) = awaited {
+                let key = self.tables.key_at(place.0, place.1, &place.2);
+                let has_more = || {
+                    offered_entries < OFFERED_ENTRIES_MAX
+                        && group.has_more_unread(&self.tables, key, &place.2, now.unix_ms, offered_entries)
+                };
+                if ahead > 0 && !self.blocked.has_offer(connection) && !has_more() {
+                    *at = self.blocked.end_of_run(place, *at);
+                    continue;
+                }
+                let taken = Awaited::entries_taken(waiter.request.spec, waiter.request.argv());
+                offered_entries = offered_entries.saturating_add(taken);
+            }
             if is_remote || pops && ahead > 0 {
-                // One reader of a group may take all new entries, so those get their offers one by one.
-                let is_next = pops || ahead == 0 || !waiter.request.spec.flags.contains(Flags::WRITE);
-                if !is_remote || !is_next || self.offer(place, connection) {
+                if !is_remote || self.offer(place, connection) {
                     (*at, ahead) = (*at + 1, ahead + 1);
                 }
                 continue;

@@ -281,8 +281,10 @@ impl Shard {
 
     /// Makes one record per slot. After a crash, all of them survive or none.
     fn record_groups<'a>(&mut self, groups: impl Iterator<Item = (SlotId, &'a [u8])> + Clone) {
-        let (count, payload_bytes) =
-            groups.clone().fold((0, 0), |(count, bytes), (_, payload)| (count + 1, bytes + payload.len()));
+        let count = groups.clone().count();
+        // A long record has a buffer of its own.
+        let lengths = groups.clone().map(|(_, payload)| payload.len());
+        let payload_bytes: usize = lengths.filter(|bytes| *bytes < crate::limits::SHARED_BYTES_MIN).sum();
         // A transaction with locks logs its own `Begin` and `Commit`.
         let transaction =
             (count > 1 && self.config.options.log && !self.locks.is_acting()).then(|| self.new_transaction());

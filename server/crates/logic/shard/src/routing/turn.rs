@@ -1,10 +1,15 @@
 //! Turns changes into records, hands those to the parts that follow them, and ends an iteration of the event loop.
 
+use bytes::Bytes;
 use carousel_commands::without_deleted_keys;
 use carousel_protocol::{Epoch, Position, SlotId};
-use carousel_wal::record::{LogPosition, RecordHeader, RecordKind, append_record};
+use carousel_wal::record::{
+    LogPosition, RECORD_HEADER_BYTES, RecordHeader, RecordKind, append_record, into_record,
+};
 
 use crate::context::context;
+use crate::limits::SHARED_BYTES_MIN;
+use crate::links::Record;
 use crate::replication::commit::may_exceed;
 use crate::slot::{Follower, FollowerState, LinkId, PeerIndex};
 use crate::transfer::change::Close;
@@ -18,9 +23,10 @@ const PRUNED_BYTES_MIN: usize = 1 << 20;
 const OPEN_BYTES_MAX: usize = 64 << 10;
 
 impl Peers<'_> {
-    /// Gives `send` the bytes for each remote shard that follows. It must leave an empty buffer, which the next bytes use.
+    /// Gives `send` the bytes for each remote shard that follows: first the shared ones, then a buffer. It must leave that empty, and
+    /// the next bytes use it.
     #[inline]
-    pub fn send_with(&mut self, send: impl FnMut(PeerIndex, &mut Vec<u8>)) {
+    pub fn send_with(&mut self, send: impl FnMut(PeerIndex, Vec<Bytes>, &mut Vec<u8>)) {
         let shard = &mut *self.0;
         shard.primary.tell_commits(&shard.slots, &mut shard.turn);
         shard.memory.tell_growth(&shard.slots, &mut shard.primary);
@@ -47,7 +53,10 @@ impl Peers<'_> {
     /// As [`Self::send_with`], into a list.
     pub fn take_sends(&mut self) -> Vec<(PeerIndex, Vec<u8>)> {
         let mut sends = Vec::new();
-        self.send_with(|peer, bytes| sends.push((peer, std::mem::take(bytes))));
+        self.send_with(|peer, shared, bytes| {
+            bytes.splice(..0, shared.concat());
+            sends.push((peer, std::mem::take(bytes)));
+        });
         sends
     }
 
@@ -110,9 +119,29 @@ impl Shard {
 
     /// Makes a record of a slot that is led here, logs it and sends it to the followers in step.
     pub(crate) fn make_record(&mut self, slot: SlotId, kind: RecordKind, payload: &[u8]) {
-        let is_long = payload.len() >= PRUNED_BYTES_MIN && kind == RecordKind::Effects;
-        let pruned = is_long.then(|| without_deleted_keys(payload)).flatten();
-        let payload = pruned.as_deref().unwrap_or(payload);
+        if payload.len() >= SHARED_BYTES_MIN && kind == RecordKind::Effects {
+            return self.make_long_record(slot, payload.into());
+        }
+        self.add_record(slot, kind, payload, None);
+    }
+
+    /// As [`Self::make_record`]. The log, the slot's tail and the links share the memory of these effects.
+    #[cold]
+    fn make_long_record(&mut self, slot: SlotId, mut effects: Vec<u8>) {
+        if effects.len() >= PRUNED_BYTES_MIN {
+            effects = without_deleted_keys(&effects).unwrap_or(effects);
+        }
+        // The tail counts only the record's length.
+        effects.shrink_to(effects.len() + effects.len() / 32 + RECORD_HEADER_BYTES);
+        let state = self.slot(slot);
+        let epoch = state.lead().map_or(Epoch(0), |lead| lead.epoch);
+        let header = RecordHeader { kind: RecordKind::Effects, slot, epoch, seq: state.last_seq.next() };
+        let record = Bytes::from(into_record(&header, effects));
+        self.add_record(slot, header.kind, &record[RECORD_HEADER_BYTES..], Some(&record));
+    }
+
+    /// `shared` is the complete record, if that exists already.
+    fn add_record(&mut self, slot: SlotId, kind: RecordKind, payload: &[u8], shared: Option<&Bytes>) {
         let effects = if kind == RecordKind::Effects { payload } else { &[] };
         if !self.slot_reads.is_empty() {
             self.slot_reads.follow(&self.tables, slot, effects);
@@ -144,7 +173,13 @@ impl Shard {
         let epoch = state.lead().map_or(Epoch(0), |lead| lead.epoch);
         let header = RecordHeader { kind, slot, epoch, seq };
         let start = self.turn.log.len();
-        append_record(&mut self.turn.log, &header, payload);
+        match shared {
+            None => append_record(&mut self.turn.log, &header, payload),
+            Some(record) => {
+                self.primary.freeze_log(&self.config, &mut self.slots, &mut self.turn);
+                self.turn.frozen.push(record.clone());
+            }
+        }
         let end = self.turn.log.len();
         let position = Position { epoch, seq };
         match self.turn.made.last_mut() {
@@ -156,8 +191,13 @@ impl Shard {
         }
         let Some(lead) = self.slots[index].lead_mut() else { return };
         lead.changed_keys.iter_mut().for_each(|changed| changed.note(seq, effects));
-        self.turn.tails.push((index, seq, start..end));
-        if self.primary.replicate(&self.config, lead, &header, &self.turn.log[start..end]) {
+        let record = shared.map_or_else(|| Record::Copied(&self.turn.log[start..end]), Record::Shared);
+        let is_filling = self.primary.replicate(&self.config, lead, &header, record);
+        match shared {
+            None => self.turn.tails.push((index, seq, start..end)),
+            Some(record) => self.primary.keep_tail(&self.config, &mut self.slots, index, seq, record.clone()),
+        }
+        if is_filling {
             self.transfers.pass_on(&mut context!(self), &mut self.primary, slot, payload);
         }
     }
@@ -261,7 +301,10 @@ impl Shard {
     /// Turns effects into records, each of which counts by itself.
     pub(crate) fn record_effects(&mut self) {
         self.queue_removal_events();
-        let effects = self.effects.take();
+        let mut effects = self.effects.take();
+        if let Some((slot, payload)) = effects.take_long_group(SHARED_BYTES_MIN) {
+            self.make_long_record(slot, payload);
+        }
         for (slot, payload) in effects.groups() {
             self.make_record(slot, RecordKind::Effects, payload);
         }

@@ -135,6 +135,11 @@ impl Session {
         self.strong_read_quorum = read_quorum.max(2) as u8;
     }
 
+    /// Whether it is redirected now, and would relay in a standalone cluster.
+    pub fn would_begin_to_relay(&self) -> bool {
+        self.inputs.routing() == Routing::ByCluster && !self.inputs.is_cluster_standalone
+    }
+
     /// Makes it a client of this shard's own port.
     pub fn set_shard_port(&mut self, shard: ShardId) {
         self.change_kind(|inputs| inputs.port = Port::Shard(shard));

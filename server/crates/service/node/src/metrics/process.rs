@@ -93,6 +93,33 @@ pub fn purge() -> bool {
     run_control(c"arena.4096.purge")
 }
 
+/// Makes the allocator give blocks of 8 MiB or more back to the system when they are freed, and not a second later. Otherwise all the
+/// buffers that a long value has passed through would count at once. jemalloc has one arena for those.
+pub fn free_huge_blocks_at_once() -> bool {
+    use std::ffi::{c_uint, c_void};
+    let mut huge = Vec::<u8>::with_capacity(8 << 20);
+    let mut block = huge.as_mut_ptr();
+    let mut arena: c_uint = 0;
+    let mut arena_bytes = size_of::<c_uint>();
+    let found = (&raw mut arena).cast::<c_void>();
+    // SAFETY: jemalloc(3) says that `arenas.lookup` takes a pointer to a live allocation, and gives an `unsigned`.
+    let is_found = unsafe {
+        tikv_jemalloc_sys::mallctl(
+            c"arenas.lookup".as_ptr(),
+            found,
+            &raw mut arena_bytes,
+            (&raw mut block).cast(),
+            size_of::<*mut u8>(),
+        )
+    } == 0;
+    // SAFETY: it gives `arena.<i>.dirty_decay_ms` the type `ssize_t`.
+    is_found
+        && unsafe {
+            tikv_jemalloc_ctl::raw::write(format!("arena.{arena}.dirty_decay_ms\0").as_bytes(), 0_isize)
+        }
+        .is_ok()
+}
+
 /// Returns the allocations that the allocator keeps for this thread to their slabs.
 pub(crate) fn flush_thread_cache() {
     run_control(c"thread.tcache.flush");

@@ -221,8 +221,10 @@ metrics! {
         client_threads,
         /// Clients whose request waits for something.
         blocked_clients,
-        /// Batches that other nodes have relayed, and that have no response yet.
-        open_batches,
+        /// Batches of other nodes that this thread has taken.
+        begun_batches,
+        /// Those that it has responded to, or dropped. Another thread may have taken them.
+        ended_batches,
         /// Keys that clients wait for.
         blocking_keys,
         /// Coordination sessions that are timed here.
@@ -321,7 +323,7 @@ metrics! {
         turn_ns,
         /// Keys sent in transfers of slots.
         transfer_keys,
-        /// Calls that other nodes have made for their clients. The commands in them are counted there.
+        /// Requests and other calls that this thread has taken for the clients of other nodes. Their commands are counted there.
         relayed_calls,
         /// Bytes sent in transfers of slots.
         transfer_bytes,

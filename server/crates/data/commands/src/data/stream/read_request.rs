@@ -19,7 +19,7 @@ pub(in crate::data) struct ReadRequest<'a> {
     /// The names of the group and of the consumer.
     pub(in crate::data) reader: Option<(&'a [u8], &'a [u8])>,
     /// Most entries of each stream.
-    pub(super) count: usize,
+    pub(in crate::data) count: usize,
     /// How long to wait if there is nothing; 0 is for ever.
     pub(in crate::data) block_ms: Option<u64>,
     /// Pending entries that have been idle for so long come before new ones.

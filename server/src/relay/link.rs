@@ -117,7 +117,7 @@ enum Caller {
 /// The calling end of a link.
 pub(crate) struct Link {
     handle: Rc<ShardHandle>,
-    /// It is set from the shard's first frame until the link is closed.
+    /// The lane's link, from the shard's first frame until this link is closed.
     wire: RefCell<Option<Rc<carousel_lane::Link>>>,
     /// The frames that wait for that. The shared bytes come first.
     unsent_shared: RefCell<Vec<Bytes>>,

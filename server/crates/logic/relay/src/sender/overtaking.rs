@@ -1,7 +1,7 @@
 //! Decides whether a read may be answered on the client's node while earlier requests are open.
 //!
-//! It may overtake them as a relayed read would: those on other slots, unless one may turn out to need any slot, or is in the other
-//! part of a partly sharded database.
+//! The read may overtake the requests that a relayed read would: those on other slots, unless one may turn out to need any slot,
+//! or is in the other part of a partly sharded database.
 
 use carousel_cluster::SlotMask;
 use carousel_cluster::planted::{Bug, is_planted};

@@ -223,7 +223,7 @@ metrics! {
         blocked_clients,
         /// Batches of other nodes that this thread has taken.
         begun_batches,
-        /// Those that it has responded to, or dropped. Another thread may have taken them.
+        /// Batches of other nodes that this thread has responded to, or dropped. Another thread may have taken them.
         ended_batches,
         /// Keys that clients wait for.
         blocking_keys,
